@@ -387,30 +387,56 @@ proptest! {
         faults in proptest::collection::vec((operation(), 0_u64..30, any::<bool>()), 1..6),
         crashes in proptest::collection::vec(proptest::option::of((keep(), any::<u64>())), 80),
     ) {
-        let mut history = History::start();
-        let mut faults = faults.into_iter();
-        for (step, crash) in steps.iter().zip(crashes) {
-            match history.step(step) {
-                Ok(()) => history.check(),
-                Err(WalError::NoSpace { .. }) => history.check(),
-                Err(WalError::Io { .. } | WalError::Poisoned { .. }) => {
-                    history.die(crash);
-                    if let Some((operation, before, full)) = faults.next() {
-                        let fault = if full { Fault::Full } else { Fault::Broken };
-                        history.memory().fail(operation, before, fault);
-                    }
-                }
-                Err(other) => panic!("{step:?}: {other}"),
-            }
-            if history.memory().count(Operation::Write).is_multiple_of(7)
-                && let Some((operation, before, full)) = faults.next() {
+        survive_failures(&steps, faults, crashes);
+    }
+}
+
+/// Runs the steps, and after each failure the next crash.
+fn survive_failures(
+    steps: &[Step],
+    faults: Vec<(Operation, u64, bool)>,
+    crashes: Vec<Option<(Keep, u64)>>,
+) {
+    let mut history = History::start();
+    let mut faults = faults.into_iter();
+    for (step, crash) in steps.iter().zip(crashes) {
+        match history.step(step) {
+            Ok(()) => history.check(),
+            Err(WalError::NoSpace { .. }) => history.check(),
+            Err(WalError::Io { .. } | WalError::Poisoned { .. }) => {
+                history.die(crash);
+                if let Some((operation, before, full)) = faults.next() {
                     let fault = if full { Fault::Full } else { Fault::Broken };
                     history.memory().fail(operation, before, fault);
                 }
+            }
+            Err(other) => panic!("{step:?}: {other}"),
         }
-        history.die(Some((Keep::Torn, 1)));
-        history.open().unwrap();
+        if history.memory().count(Operation::Write).is_multiple_of(7)
+            && let Some((operation, before, full)) = faults.next()
+        {
+            let fault = if full { Fault::Full } else { Fault::Broken };
+            history.memory().fail(operation, before, fault);
+        }
     }
+    history.die(Some((Keep::Torn, 1)));
+    history.open().unwrap();
+}
+
+/// If the directory could not be synced, a crash brings back a deleted segment whose creation had
+/// failed. The log may have left its sequence number behind by then.
+#[test]
+fn unfinished_segment_that_returns_after_a_compaction_is_ignored() {
+    let appends = |count| std::iter::repeat_n(Step::Append { back: 0, count: 1 }, count);
+    let mut steps = vec![Step::Append { back: 0, count: 2 }, Step::Store { below: 0 }];
+    steps.extend([Step::Restart, Step::Reset { above: 1 }]);
+    for count in [3, 5] {
+        steps.extend(appends(count).chain([Step::Reset { above: 0 }]));
+    }
+    let faults = [(Operation::Allocate, 1), (Operation::SyncDir, 0), (Operation::Write, 7)];
+    let mut crashes = vec![None; steps.len()];
+    crashes[3] = Some((Keep::All, 0));
+    survive_failures(&steps, faults.map(|(it, before)| (it, before, false)).into(), crashes);
 }
 
 /// Long logs have a checkpoint, which a crash may tear, and whose entries may be replaced later.

@@ -219,9 +219,7 @@ pub(super) fn survey(
                 return Err(WalError::DuplicateSegment { file, other });
             }
             Err(WalError::Corrupt { .. })
-                if (SegmentName::is_next(path, contents.tail.sequence)
-                    || has_duplicate(files, path))
-                    && is_unfinished(disk, path)? =>
+                if may_be_unused(files, path, contents) && is_unfinished(disk, path)? =>
             {
                 survey.leftovers.push(path.clone());
                 continue;
@@ -241,6 +239,14 @@ pub(super) fn survey(
     remove_resurrected(disk, &mut survey, &contents.identity)?;
     check_sequence(dir, &survey.segments, contents)?;
     Ok(survey)
+}
+
+/// Whether the log does not need a file: by its name, it is the next segment or a compacted one, or
+/// another file may be the segment of that number.
+fn may_be_unused(files: &[PathBuf], path: &Path, contents: &SlotContents) -> bool {
+    SegmentName::is_next(path, contents.tail.sequence)
+        || SegmentName::of(path).is_some_and(|name| name.sequence < contents.first_sequence)
+        || has_duplicate(files, path)
 }
 
 /// Whether another file has the same sequence number.
