@@ -194,9 +194,11 @@ impl Batch {
             return Ok(());
         }
         let kv = &self.jobs.kv;
-        let mut pages = kv.list(self.results(&(0..self.name.count))).keys_only().pages();
-        while let Some(page) = pages.next().await? {
-            for entries in page.entries.chunks(OPERATIONS) {
+        // One list would be read at one revision, which these writes push out of the history.
+        for page in self.pages() {
+            for entries in
+                kv.list(self.results(&page)).keys_only().await?.entries.chunks(OPERATIONS)
+            {
                 let keys = entries.iter().map(|entry| entry.key.clone());
                 keys.fold(kv.txn(), |txn, key| txn.then_expire(key, Some(ttl))).await?;
             }
