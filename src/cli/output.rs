@@ -84,15 +84,22 @@ impl Output {
 
     /// Writes one value as one line of JSON.
     pub(crate) fn json(self, value: &impl Serialize) -> Result<(), Failure> {
-        let mut line = serde_json::to_vec(value).expect("our own records have string keys");
-        line.push(b'\n');
-        self.raw(&line)
+        self.json_lines(std::slice::from_ref(value))
+    }
+
+    fn json_lines(self, values: &[impl Serialize]) -> Result<(), Failure> {
+        let mut lines = Vec::new();
+        for value in values {
+            serde_json::to_writer(&mut lines, value).expect("our own records have string keys");
+            lines.push(b'\n');
+        }
+        self.raw(&lines)
     }
 
     /// Writes records: a table, or JSON lines with `--json`.
     pub(crate) fn table_or_json<R: TableRow>(self, records: &[R]) -> Result<(), Failure> {
         if self.json {
-            records.iter().try_for_each(|record| self.json(record))
+            self.json_lines(records)
         } else {
             self.text(&table(records, true, self.terminal))
         }
