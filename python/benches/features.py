@@ -121,7 +121,9 @@ def main() -> None:
             measure(feature, size, rows, options)
         table += rows
     if not options.test:
-        print("| feature and inputs | interface | ms | baseline | ratio | growth |\n|---|---|--:|---|--:|--:|")
+        print(
+            "| feature and inputs | interface | ms | baseline | ratio | growth |\n|---|---|--:|---|--:|--:|"
+        )
         print(*sorted(table, key=Row.worst), sep="\n")
 
 
