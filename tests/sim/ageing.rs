@@ -494,12 +494,16 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
     if kept.next - kept.first > 15 {
         faults.insert("jobs", format!("has records of more than five days: {kept:?}"));
     }
-    // A leader removes expired tokens after a real day, which is longer than this year.
-    sleep(Duration::from_secs(25 * 3_600)).await;
+    // A leader removes expired tokens after a real day, and the cancelled job of a batch is remembered
+    // for a real week. Both are longer than this year.
+    sleep(Duration::from_secs((7 * 24 + 1) * 3_600)).await;
     year.measure();
-    let sizes = &year.sizes["policy"];
-    if sizes[days as usize] <= sizes[COMPARED_DAYS as usize] {
-        faults.remove("policy");
+    for part in ["policy", "consumer_groups"] {
+        let sizes = &year.sizes[part];
+        eprintln!("{part}: {} bytes a week later", sizes[days as usize]);
+        if sizes[days as usize] <= sizes[COMPARED_DAYS as usize] {
+            faults.remove(part);
+        }
     }
     faults
 }

@@ -16,6 +16,7 @@ use zmesh::kv::{Condition, KeyRange, Kv, Operation};
 use zmesh::log::groups::{GroupOptions, Job};
 use zmesh::log::{Log, ReadLimits, Record, Start, Topic};
 use zmesh::publish::{OnSlow, Subscription};
+use zmesh::route::Filter;
 use zmesh::{HandlerError, Node, Peer};
 
 use crate::child::WAIT;
@@ -45,7 +46,7 @@ struct Nodes {
 #[tokio::main]
 pub(crate) async fn take_orders(address: &str) -> Outcome {
     let builder = |id| Node::builder(id).request_timeout(WAIT).connect(address);
-    let other = builder("rust-server").bind("tcp://127.0.0.1:0").start()?;
+    let other = builder("rust-server").label("role", "server").bind("tcp://127.0.0.1:0").start()?;
     other.serve("echo", async |_, text: String| Ok::<_, HandlerError>(text))?;
     other.serve_stream("count", count)?;
     let add_up = async |job: Job, (): ()| {
@@ -56,7 +57,7 @@ pub(crate) async fn take_orders(address: &str) -> Outcome {
     let _worker =
         jobs.and(&Jobs::queue(&other, "rust-sums"), add_up).concurrency(8).start().await?;
     let client = builder("rust-client").start()?;
-    client.wait_for_peer("rust-server", WAIT).await?;
+    client.wait_for_peers(&Filter::label("role", "server"), 1, WAIT).await?;
     let nodes = Nodes { kv: Kv::new(&client), client, other };
     let mut inputs = HashMap::new();
     println!("ready");
@@ -174,7 +175,7 @@ impl Nodes {
             }
             "lock" => {
                 for number in 0..*size {
-                    kv.lock(format!("{name}-{number}"), WAIT).await?.release().await?;
+                    kv.lock(&format!("{name}-{number}"), WAIT).await?.release().await?;
                 }
             }
             "document" => {
