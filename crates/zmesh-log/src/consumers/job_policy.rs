@@ -88,6 +88,11 @@ impl GroupState {
 }
 
 impl Groups {
+    /// Whether a consumer group has limits or turns of keys. It cannot also follow a subject index.
+    pub(crate) fn has_job_policy(&self) -> bool {
+        self.groups.values().any(|it| it.job_policy.is_some() || it.key_turns.is_some())
+    }
+
     /// What keeps a consumer group from starting a job with this hash of its key.
     pub(crate) fn obstacle(&self, name: &str, key_hash: u64) -> Result<Option<Obstacle>, Refusal> {
         let group = self.groups.get(name).ok_or(Refusal::NoGroup)?;

@@ -325,7 +325,9 @@ impl LogMachine {
         let mut index = Box::<SubjectIndex>::default();
         match self.topics.get(&**name) {
             Some(topic) if topic.is_mirror() => return Err(Refusal::Mirror),
-            Some(topic) if topic.would_lose_to(limits) => return Err(Refusal::NoSubjects),
+            Some(topic) if topic.would_lose_to(limits) || topic.groups.has_job_policy() => {
+                return Err(Refusal::NoSubjects);
+            }
             Some(topic) => {
                 if topic.points.len() > 0 {
                     let outline = adopts.as_ref().filter(|_| first <= topic.first);

@@ -16,7 +16,7 @@ use crate::consumers::{
     Verdict,
 };
 use crate::control::{MirrorAction, MirrorControl};
-use crate::log::table::{ChangeGroups, QueryGroups};
+use crate::log::table::{ChangeGroups, DefineSubjects, QueryGroups};
 use crate::machine::key_scans::KeyScan;
 use crate::position::AsPosition;
 
@@ -303,5 +303,25 @@ fn earlier_starts_count_for_the_period_of_a_new_rate() {
             limited.wait(1_100);
             assert_eq!([at_once, limited.fetch(9).len()], started);
         }
+    }
+}
+
+/// The index would hand out records behind the turns of their keys, and so deliver them twice.
+#[test]
+fn topic_whose_keys_take_turns_gets_no_subject_index() {
+    let define = DefineSubjects {
+        topic: valid("t"),
+        first: 0,
+        deadline: 0,
+        options: Box::default(),
+        replaces: None,
+        adopts: None,
+        is_restore: false,
+    };
+    assert!(Limited::new().world.try_apply(&define).is_ok());
+    let mut limited = Limited::new();
+    for key_concurrency in [Some(1), None] {
+        limited.limit(JobPolicy { key_concurrency, ..JobPolicy::default() });
+        assert_eq!(limited.world.try_apply(&define), Err(Refusal::NoSubjects));
     }
 }
