@@ -49,7 +49,7 @@ class Commands(System):
 
     def list(self, given: Input) -> Operation:
         self.servers.fill_keys(given)
-        return self.lines(given.size, "kv", "list", given.prefix)
+        return self.lines(1 + given.size, "kv", "list", given.prefix)
 
     def transaction(self, given: Input) -> Operation:
         text = json.dumps(transaction(given)).encode()
