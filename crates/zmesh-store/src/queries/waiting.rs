@@ -37,7 +37,9 @@ impl KvMachine {
 // A standby takes its history from another store, so each of its watches is polled in full.
 impl Watchable for KvMachine {
     fn watch_of(&self, query: &Bytes) -> Option<Watch> {
-        let Unwrapped { query, read_mode, .. } = Unwrapped::restricted(query).1.ok()?;
+        // Without its restriction, a query matches more changes.
+        let query = query.slice_ref(Restriction::skip(query));
+        let Unwrapped { query, read_mode, .. } = Unwrapped::decode(&query).ok()?;
         let StoreQuery::GetEvents(GetEvents { query }) = query else { return None };
         let prefix = match read_mode {
             ReadMode::Keys | ReadMode::Rows => common_prefix(&query.range),
