@@ -198,7 +198,7 @@ impl Nodes {
                 topic.append_batch(records).await?;
             }
             _ => {
-                let group = topic.group(&format!("{}-{}", input.name, input.runs));
+                let group = topic.group(format!("{}-{}", input.name, input.runs));
                 group.create(Start::First, GroupOptions::default()).await?;
                 let mut consumer = group.consumer(self.client.id()).join().await?;
                 for _ in 0..input.size {
