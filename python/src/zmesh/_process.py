@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import _socket
+import _thread
 import atexit
 import contextlib
 import functools
@@ -15,22 +16,25 @@ from . import _native, _warnings
 from ._connection import Connection
 from ._runtime import wait
 
-_OPEN: dict[Connection, None] = {}
-"""The open nodes, oldest first. A node runs even if nothing refers to it."""
+_OPEN: dict[Connection, _thread.LockType | None] = {}
+"""The open nodes, oldest first, with the lock of their thread. A node runs even if nothing refers to it."""
+_THREAD_END_SECONDS = 0.1
+"""How long a closed node waits for its thread, which a handler of `logging` may block."""
 _LOCKS: dict[int, threading.RLock] = {}
 
 
 def opened(connection: Connection) -> None:
     """Keeps a node running until it is closed or the interpreter exits."""
-    _OPEN[connection] = None
+    _OPEN[connection] = _warnings.follow(connection.node)
     _stop_with_child(os.getpid())
-    _warnings.follow(connection.node)
 
 
 def closed(connection: Connection) -> None:
     """Forgets a node that has stopped."""
     connection.free()
-    _OPEN.pop(connection, None)
+    # If the thread still asked for the GIL during a fork in C, the child would wait for it forever.
+    if running := _OPEN.pop(connection, None):
+        running.acquire(timeout=_THREAD_END_SECONDS)
     _warnings.flush()
 
 

@@ -25,29 +25,31 @@ def flush() -> None:
         _LOG.warning("%d warnings were dropped, because logging did not keep up", dropped)
 
 
-def follow(node: _native.Node) -> None:
-    """Logs warnings as they occur, until the node stops."""
+def follow(node: _native.Node) -> _thread.LockType | None:
+    """Logs warnings as they occur, until the node stops. Returns a lock that its thread holds until then."""
 
     def forward() -> None:
         while wait(node.warned()):
             flush()
 
     def forward_blocking() -> None:
-        started.release()
-        while node.warned().wait(False):
-            flush()
+        with running:
+            started.release()
+            while node.warned().wait(False):
+                flush()
 
     if not may_use_thread():
-        return
+        return None
     if _greenlets.library():
         start_thread("warnings", forward)
-        return
+        return None
     # A `Thread` would fail at its end if gevent patched the process in the meantime.
-    started = _thread.allocate_lock()
+    started, running = _thread.allocate_lock(), _thread.allocate_lock()
     started.acquire()
     with contextlib.suppress(RuntimeError):  # No thread starts during the exit, which flushes.
         _thread.start_new_thread(forward_blocking, ())
         started.acquire()  # Until then it asks for the GIL, which is unsafe during a fork in C.
+    return running
 
 
 def may_use_thread() -> bool:
