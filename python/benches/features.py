@@ -1,11 +1,12 @@
-"""Times every feature through every interface, beside what a user would pick instead.
+"""Times the features through each interface, beside what a user would pick instead.
 
     pip install './python[bench]'
     ZMESH=target/release/zmesh ZMESH_RIVALS=target/rivals/release/zmesh-rivals \\
         python python/benches/features.py
 
-etcd, etcdctl and nats-server 2.10 or later must be on the PATH. Each input gets new servers, one of each
-system, and all of them sync a write before they reply. The systems take turns, and the median round counts.
+It needs Python 3.11, and on the PATH etcd, etcdctl and nats-server 2.10 or later. Each input gets new
+servers, one of each system, and all of them sync a write before they reply. The systems take turns, and the
+median round counts.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ import zmesh
 
 T = TypeVar("T")
 Operation = Callable[[], object]
-"""Can be repeated, and checks its own result."""
+"""Can be repeated. One that reads checks its result, or the size of that."""
 Timer = Callable[[int], float]
 """Repeats an operation so often, and returns the seconds."""
 
