@@ -151,6 +151,9 @@ impl Listener {
     }
 
     /// Passes one message for `peer` to libzmq.
+    ///
+    /// The caller ignores the messages of a peer that it knows to be gone, and libzmq does not say
+    /// whose messages are unread. So a closed route counts as full until the ROUTER is empty.
     pub(super) fn send(&mut self, peer: RoutingId, message: &Bytes) -> Result<(), SendError> {
         let router = &mut self.router;
         router.dirty = true;
@@ -159,6 +162,7 @@ impl Listener {
         match retry_on_intr(|| socket.send(&peer.0[..], first)) {
             Ok(()) => {}
             Err(::zmq::Error::EAGAIN) => return Err(SendError::Full),
+            Err(_) if router.has_input() => return Err(SendError::Full),
             Err(_) => return Err(SendError::NotConnected),
         }
         // Once the routing id is accepted, the body cannot block: the ROUTER queues it, or drops it

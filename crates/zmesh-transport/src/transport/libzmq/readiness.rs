@@ -99,10 +99,18 @@ impl WatchedSocket {
     /// Whether a message could be sent. This call also processes events of libzmq's I/O thread, so
     /// `dirty` is set if something can be received.
     pub(super) fn is_writable(&mut self) -> bool {
-        let events = retry_on_intr(|| self.socket().get_events());
-        let events = events.unwrap_or(::zmq::PollEvents::empty());
+        let events = self.events();
         self.dirty |= events.contains(::zmq::POLLIN);
         events.contains(::zmq::POLLOUT)
+    }
+
+    /// Whether a message could be received. The caller has to set `dirty`.
+    pub(super) fn has_input(&self) -> bool {
+        self.events().contains(::zmq::POLLIN)
+    }
+
+    fn events(&self) -> ::zmq::PollEvents {
+        retry_on_intr(|| self.socket().get_events()).unwrap_or(::zmq::PollEvents::empty())
     }
 }
 

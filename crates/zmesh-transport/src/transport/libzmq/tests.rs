@@ -272,3 +272,30 @@ async fn ping_behind_a_full_queue_of_a_broken_connection_does_not_abort() {
         assert!(matches!(next(&mut listener).await, Event::Message { .. }));
     }
 }
+
+/// The caller would ignore the messages of a peer that it knows to be gone.
+#[tokio::test]
+async fn closed_route_counts_as_full_until_its_messages_are_read() {
+    let (mut listener, address) = bound("tcp://127.0.0.1:0");
+    let mut dialer = ZmqTransport::new(Options::default());
+    dialer.dial(LinkId(1), &address, routing_id(1)).unwrap();
+    assert_eq!(next(&mut dialer).await, Event::Ready { link: LinkId(1) });
+    let message = Bytes::from_static(b"a");
+    (0..3).for_each(|_| dialer.send(Route::Upstream(LinkId(1)), &message).unwrap());
+    let Event::Message { route, .. } = next(&mut listener).await else { panic!("no message") };
+    while !dialer.close(DEADLINE) {
+        tokio::time::sleep(RETRY).await;
+    }
+
+    let refused = loop {
+        match listener.send(route, &message) {
+            Ok(()) => tokio::time::sleep(RETRY).await,
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(refused, SendError::Full);
+    for _ in 0..2 {
+        while !matches!(next(&mut listener).await, Event::Message { .. }) {}
+    }
+    assert_eq!(listener.send(route, &message), Err(SendError::NotConnected));
+}
