@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::Engine;
 use crate::error::Failure;
-use crate::source::{Items, Source};
+use crate::source::{Items, Source, if_ready};
 
 /// The delay before a retry, and between two checks for pending items.
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
@@ -65,6 +65,13 @@ impl<F: Feed> Items for Confirmed<F> {
 
     async fn next(&mut self) -> PyResult<Option<F::Item>> {
         self.next_within(Duration::MAX).await
+    }
+
+    fn take_ready(&mut self) -> PyResult<Option<F::Item>> {
+        match if_ready(self.0.next()) {
+            Some(Err(failure)) if failure.is_retryable() => Ok(None),
+            next => Ok(next.transpose()?.flatten()),
+        }
     }
 
     async fn next_within(&mut self, wait: Duration) -> PyResult<Option<F::Item>> {

@@ -10,6 +10,7 @@ mod callback;
 mod calls;
 mod convert;
 mod data;
+mod dataclass;
 mod documents;
 mod engine;
 mod error;

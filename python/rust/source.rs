@@ -1,8 +1,11 @@
 //! Shell: A source of items that Python iterates over, and may close from any thread or task.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 
@@ -18,9 +21,9 @@ pub(crate) trait Items: Send + 'static {
     /// The next item, or `None` at the end. Must be cancel safe.
     fn next(&mut self) -> impl Future<Output = PyResult<Option<Self::Item>>> + Send;
 
-    /// The next item, if it has arrived and needs no further work in Python.
-    fn take_ready(&mut self, _: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        Ok(None)
+    /// The next item, if it has arrived.
+    fn take_ready(&mut self) -> PyResult<Option<Self::Item>> {
+        if_ready(self.next()).unwrap_or(Ok(None))
     }
 
     /// Like [`next`](Self::next), but returns `None` after `wait` without an item.
@@ -29,6 +32,14 @@ pub(crate) trait Items: Send + 'static {
         wait: Duration,
     ) -> impl Future<Output = PyResult<Option<Self::Item>>> + Send {
         async move { tokio::time::timeout(wait, self.next()).await.unwrap_or(Ok(None)) }
+    }
+}
+
+/// The result of a future that need not wait for it.
+pub(crate) fn if_ready<T>(future: impl Future<Output = T>) -> Option<T> {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => Some(result),
+        Poll::Pending => None,
     }
 }
 
@@ -53,8 +64,8 @@ impl Source {
         Ok(Arc::clone(self.0.get()?).next(self.0.engine(), timeout, stream))
     }
 
-    /// Returns an item that is ready for the program, or `None` if `next` has to be used.
-    fn ready(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+    /// Returns an item that has arrived, or `None` if `next` has to be used.
+    fn ready(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let source = self.0.get()?;
         let _entered = self.0.engine().enter();
         source.take_ready(py)
@@ -78,7 +89,7 @@ trait Erased: Send + Sync {
         timeout: Duration,
         stream: Option<&Job>,
     ) -> Operation;
-    fn take_ready(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>>;
+    fn take_ready(&self, py: Python<'_>) -> PyResult<Py<PyAny>>;
     fn close(self: Arc<Self>, engine: &'static Engine) -> Operation;
 }
 
@@ -110,11 +121,12 @@ impl<I: Items> Erased for Shared<I> {
         })
     }
 
-    fn take_ready(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        match self.items.try_lock().as_deref_mut() {
-            Ok(Some(items)) if !*self.is_closed.borrow() => items.take_ready(py),
-            Ok(_) | Err(_) => Ok(None),
-        }
+    fn take_ready(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let item = match self.items.try_lock().as_deref_mut() {
+            Ok(Some(items)) if !*self.is_closed.borrow() => items.take_ready()?,
+            Ok(_) | Err(_) => None,
+        };
+        item.into_py_any(py)
     }
 
     fn close(self: Arc<Self>, engine: &'static Engine) -> Operation {

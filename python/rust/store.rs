@@ -105,7 +105,7 @@ impl Store {
         self.run(timeout, |kv| async move {
             let found = read_many(&kv, keys, at).with_attributes().await?;
             let cluster = cluster_of(&kv);
-            let entry = |(entry, attributes)| Entry::new(entry, attributes, cluster.clone());
+            let entry = |(entry, attributes)| Entry::new(entry, attributes, cluster);
             Ok(Vec::from_iter(found.into_iter().map(|found| found.map(entry))))
         })
     }
@@ -236,7 +236,7 @@ impl Pages {
             async move {
                 let page = pages.lock().await.next_with_attributes().await?;
                 let cluster = cluster_of(&kv);
-                let entry = |(entry, attributes)| Entry::new(entry, attributes, cluster.clone());
+                let entry = |(entry, attributes)| Entry::new(entry, attributes, cluster);
                 let entries = |(page, all): (kv::Page, Vec<_>)| page.entries.into_iter().zip(all);
                 Ok(page.map(|page| entries(page).map(entry).collect::<Vec<_>>()))
             }

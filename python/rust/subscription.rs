@@ -3,30 +3,21 @@
 //! Messages stay in the library's queue until Python asks for one, so the policy for a slow subscriber
 //! covers all of them.
 
-use std::collections::BTreeMap;
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
-
 use pyo3::exceptions::PyValueError;
-use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyDict, PyType};
 use zmesh::NodeId;
 use zmesh::publish::{Loss, Message, OnSlow, Subscription};
 
 use crate::convert::{self, Seconds};
+use crate::dataclass::dataclass;
 use crate::error::Failure;
 use crate::node::Node;
 use crate::operation::Operation;
 use crate::payload::Received;
-use crate::source::{Items, Source};
+use crate::source::{Items, Source, if_ready};
 
 /// The most bytes that a subscription queues.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-
-static PUBLICATION: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-static NEW_OBJECT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// The attributes of `zmesh._subscription.Options`.
 #[derive(FromPyObject)]
@@ -62,7 +53,7 @@ pub(crate) fn subscribe(node: &Node, options: Options) -> PyResult<Operation> {
         let subscription = subscribe.await.map_err(|error| Failure::new(error.code(), error))?;
         Ok(Source::new(
             engine,
-            Publications { subscription, missed: 0, has_gap: false, held: None, template: None },
+            Publications { subscription, missed: 0, has_gap: false, held: None },
         ))
     })
 }
@@ -74,22 +65,44 @@ struct Publications {
     has_gap: bool,
     /// What `take_ready` has found, and has left to `next`.
     held: Option<Result<Option<Message>, Loss>>,
-    template: Option<PublicationTemplate>,
 }
 
-#[derive(IntoPyObject)]
+/// A `zmesh.Publication` or a `zmesh.Loss`.
 enum Row {
-    /// The fields of a `zmesh.Publication`.
-    Publication(String, Received, String, BTreeMap<String, String>, u64, bool),
-    /// The fields of a `zmesh.Loss`.
-    Loss(String, Option<u64>),
+    Publication { message: Message, missed: u64, after_gap: bool },
+    Loss { sender: NodeId, count: Option<u64> },
 }
 
-/// The fields that consecutive messages mostly share.
-struct PublicationTemplate {
-    subject: String,
-    sender: NodeId,
-    fields: Py<PyDict>,
+impl<'py> IntoPyObject<'py> for Row {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        Ok(match self {
+            Self::Publication { message, missed, after_gap } => {
+                dataclass!(
+                    py,
+                    "zmesh._subscription",
+                    Publication {
+                        subject: message.subject(),
+                        payload: Received::new(message.format, message.payload),
+                        sender: message.from.as_str(),
+                        headers: convert::header_pairs(&message.headers),
+                        missed: missed,
+                        after_gap: after_gap,
+                    }
+                )
+            }
+            Self::Loss { sender, count } => {
+                dataclass!(
+                    py,
+                    "zmesh._subscription",
+                    Loss { sender: sender.as_str(), count: count }
+                )
+            }
+        })
+    }
 }
 
 impl Items for Publications {
@@ -106,68 +119,25 @@ impl Items for Publications {
             Err(Loss::Missed { from, count }) => {
                 self.has_gap |= count == 0;
                 self.missed += count;
-                return Ok(Some(Row::Loss(from.to_string(), (count > 0).then_some(count))));
+                return Ok(Some(Row::Loss { sender: from, count: (count > 0).then_some(count) }));
             }
             Err(loss) => Err(Failure::new(loss.code(), loss).next_step("subscribe again"))?,
         };
-        Ok(Some(Row::Publication(
-            message.subject().to_owned(),
-            Received::new(message.format, message.payload),
-            message.from.to_string(),
-            convert::header_pairs(&message.headers),
-            std::mem::take(&mut self.missed) + message.replaced,
-            std::mem::take(&mut self.has_gap),
-        )))
+        let missed = std::mem::take(&mut self.missed) + message.replaced;
+        Ok(Some(Row::Publication { message, missed, after_gap: std::mem::take(&mut self.has_gap) }))
     }
 
-    /// Returns a `zmesh.Publication` that follows no loss.
-    fn take_ready(&mut self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+    /// Returns only a message that follows no loss, because Python has to handle that.
+    fn take_ready(&mut self) -> PyResult<Option<Row>> {
         if self.held.is_some() || self.missed > 0 || self.has_gap {
             return Ok(None);
         }
-        let polled = pin!(self.subscription.next()).poll(&mut Context::from_waker(Waker::noop()));
-        match polled {
-            Poll::Ready(Ok(Some(message))) if message.replaced == 0 => {
-                return self.publication(py, message).map(Some);
+        match if_ready(self.subscription.next()) {
+            Some(Ok(Some(message))) if message.replaced == 0 => {
+                return Ok(Some(Row::Publication { message, missed: 0, after_gap: false }));
             }
-            Poll::Ready(other) => self.held = Some(other),
-            Poll::Pending => {}
+            other => self.held = other,
         }
         Ok(None)
-    }
-}
-
-impl Publications {
-    /// The constructor of a frozen dataclass would take longer than all else together.
-    fn publication(&mut self, py: Python<'_>, message: Message) -> PyResult<Py<PyAny>> {
-        let fits =
-            |it: &PublicationTemplate| it.subject == message.subject() && it.sender == message.from;
-        let template = match self.template.take().filter(fits) {
-            Some(template) => template,
-            None => PublicationTemplate::new(py, &message)?,
-        };
-        let new = NEW_OBJECT
-            .get_or_try_init(py, || py.get_type::<PyAny>().getattr("__new__").map(Bound::unbind))?;
-        let class = PUBLICATION.import(py, "zmesh._subscription", "Publication")?;
-        let publication = new.bind(py).call1((class,))?;
-        let fields = publication.getattr(intern!(py, "__dict__"))?.cast_into::<PyDict>()?;
-        fields.update(self.template.insert(template).fields.bind(py).as_mapping())?;
-        fields.set_item(intern!(py, "headers"), convert::header_pairs(&message.headers))?;
-        fields.set_item(intern!(py, "payload"), Received::new(message.format, message.payload))?;
-        Ok(publication.unbind())
-    }
-}
-
-impl PublicationTemplate {
-    fn new(py: Python<'_>, message: &Message) -> PyResult<Self> {
-        let fields = PyDict::new(py);
-        fields.set_item(intern!(py, "subject"), message.subject())?;
-        fields.set_item(intern!(py, "payload"), py.None())?;
-        fields.set_item(intern!(py, "sender"), message.from.as_str())?;
-        fields.set_item(intern!(py, "headers"), py.None())?;
-        fields.set_item(intern!(py, "missed"), 0)?;
-        fields.set_item(intern!(py, "after_gap"), false)?;
-        let subject = message.subject().to_owned();
-        Ok(Self { subject, sender: message.from.clone(), fields: fields.unbind() })
     }
 }

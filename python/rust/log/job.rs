@@ -140,7 +140,7 @@ impl Job {
     }
 
     fn stale(&self) -> GroupError {
-        GroupError::Stale { offset: self.record.0 }
+        GroupError::Stale { offset: self.record.offset() }
     }
 }
 

@@ -8,16 +8,43 @@ use pyo3::prelude::*;
 use zmesh::Headers;
 use zmesh::log::{self, Compaction, Stored, TopicView, WithHeaders, groups};
 
-use crate::convert::{Pairs, Seconds, header_pairs, headers};
+use crate::convert::{Pairs, Seconds, header_pairs, headers, seconds};
 use crate::data::{Data, Key, Unsigned};
+use crate::dataclass::dataclass;
 
-/// The fields of `zmesh.Record`.
-pub(super) type Record = (u64, Option<Key>, Data, f64, BTreeMap<String, String>);
+/// A `zmesh.Record`.
+#[derive(Clone)]
+pub(super) struct Record(Stored, Headers);
+
+impl Record {
+    pub(super) fn offset(&self) -> u64 {
+        self.0.offset
+    }
+}
 
 pub(super) fn record(stored: Stored, headers: &Headers) -> Record {
-    let Stored { offset, timestamp, record } = stored;
-    let timestamp = Duration::from_millis(timestamp).as_secs_f64();
-    (offset, record.key.map(Key), Data(record.value), timestamp, header_pairs(headers))
+    Record(stored, headers.clone())
+}
+
+impl<'py> IntoPyObject<'py> for Record {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let Self(Stored { offset, timestamp, record }, headers) = self;
+        Ok(dataclass!(
+            py,
+            "zmesh._records",
+            Record {
+                offset: offset,
+                key: record.key.map(Key),
+                value: Data(record.value),
+                timestamp: seconds(timestamp),
+                headers: header_pairs(&headers),
+            }
+        ))
+    }
 }
 
 /// The key, value and headers of a record that has no offset yet.

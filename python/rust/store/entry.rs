@@ -1,45 +1,54 @@
-//! Shell: Entries of the store, as the tuples from which the package builds `zmesh.Entry`.
+//! Shell: Entries of the store, as `zmesh.Entry`.
 
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
+use pyo3::types::PyString;
+use uuid::Uuid;
 use zmesh::kv::{self, Attributes, Kind, Kv};
 use zmesh_commands::internals::*;
 
+use crate::convert::seconds;
 use crate::data::{Data, Key};
+use crate::dataclass::dataclass;
 
-/// The cluster; the key and the value; the revision, creation, version and lease; the type and
-/// length; the TTL and the expiry time.
-#[derive(IntoPyObject)]
-pub(super) struct Entry(
-    Option<String>,
-    Key,
-    Data,
-    u64,
-    u64,
-    u64,
-    u64,
-    &'static str,
-    u64,
-    Option<f64>,
-    Option<f64>,
-);
+/// A `zmesh.Entry`.
+pub(super) struct Entry {
+    entry: kv::Entry,
+    attributes: Attributes,
+    cluster: Cluster,
+}
+
+impl<'py> IntoPyObject<'py> for Entry {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let Self { entry, attributes, cluster } = self;
+        Ok(dataclass!(
+            py,
+            "zmesh._entries",
+            Entry {
+                key: Key(entry.key),
+                value: Data(entry.value),
+                version: entry.version,
+                lease: entry.lease.unwrap_or(0),
+                kind: KIND.get(py, attributes.kind, || attributes.kind.name().to_owned()),
+                length: attributes.length,
+                ttl: attributes.ttl.as_ref().map(Duration::as_secs_f64),
+                expires_at: attributes.expires_at.map(seconds),
+                _revisions: (cluster, entry.revision, entry.created),
+            }
+        ))
+    }
+}
 
 impl Entry {
-    pub(super) fn new(entry: kv::Entry, attributes: Attributes, cluster: Option<String>) -> Self {
-        let kv::Entry { key, value, revision, created, version, lease } = entry;
-        let seconds = |time: std::time::Duration| time.as_secs_f64();
-        Self(
-            cluster,
-            Key(key),
-            Data(value),
-            revision,
-            created,
-            version,
-            lease.unwrap_or(0),
-            attributes.kind.name(),
-            attributes.length,
-            attributes.ttl.map(seconds),
-            attributes.expires_at.map(std::time::Duration::from_millis).map(seconds),
-        )
+    pub(super) fn new(entry: kv::Entry, attributes: Attributes, cluster: Cluster) -> Self {
+        Self { entry, attributes, cluster }
     }
 
     /// Adds the type to an entry that was current just before or just after `revision`.
@@ -58,9 +67,37 @@ impl Entry {
     }
 }
 
+/// The id of a cluster, which Python receives as text.
+#[derive(Clone, Copy)]
+pub(super) struct Cluster(Option<Uuid>);
+
 /// The cluster that the handle last used.
-pub(super) fn cluster_of(kv: &Kv) -> Option<String> {
-    kv.client().cluster().map(|cluster| cluster.to_string())
+pub(super) fn cluster_of(kv: &Kv) -> Cluster {
+    Cluster(kv.client().cluster())
+}
+
+impl<'py> IntoPyObject<'py> for Cluster {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        self.0.map(|id| CLUSTER.get(py, id, || id.to_string())).into_bound_py_any(py)
+    }
+}
+
+static CLUSTER: LastText<Uuid> = LastText(Mutex::new(None));
+static KIND: LastText<Kind> = LastText(Mutex::new(None));
+
+/// The text of the value that was converted last, which the next entry is likely to share.
+struct LastText<T>(Mutex<Option<(T, Py<PyString>)>>);
+
+impl<T: PartialEq> LastText<T> {
+    fn get(&self, py: Python<'_>, value: T, text: impl FnOnce() -> String) -> Py<PyString> {
+        let mut last = self.0.lock();
+        last.take_if(|(known, _)| *known != value);
+        last.get_or_insert_with(|| (value, PyString::new(py, &text()).unbind())).1.clone_ref(py)
+    }
 }
 
 /// The type and length of the collection that `value` could be the description of.

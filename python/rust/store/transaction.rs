@@ -11,7 +11,7 @@ use zmesh::log::{Log, WithHeaders};
 use zmesh::{Effect, ErrorCode};
 use zmesh_client::internals::*;
 
-use super::entry::{Entry, cluster_of};
+use super::entry::{Cluster, Entry, cluster_of};
 use super::outbox::Committed;
 use crate::convert::Seconds;
 use crate::data::{Data, Unsigned};
@@ -146,7 +146,7 @@ pub(super) enum Returned {
 
 /// The revision and its cluster, the index of the condition that failed, the results, and the
 /// outcome in the outbox.
-type Outcome = ((u64, Option<String>), Option<u8>, Vec<Returned>, Option<Committed>);
+type Outcome = ((u64, Cluster), Option<u8>, Vec<Returned>, Option<Committed>);
 
 pub(super) async fn run(
     engine: &'static Engine,

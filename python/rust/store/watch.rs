@@ -2,18 +2,22 @@
 
 use std::time::Duration;
 
+use pyo3::intern;
+use pyo3::prelude::*;
 use zmesh::kv::{self, Event, KeyRange, Kv, Position, Revision};
 use zmesh_client::internals::*;
 use zmesh_commands::kv::{EventQuery, PAGE_BYTES_MAX};
 
-use super::entry::{Entry, cluster_of};
+use super::entry::{Cluster, Entry, cluster_of};
 use crate::data::Key;
+use crate::dataclass::dataclass;
 use crate::error::Failure;
 use crate::feed::Feed;
 
 /// The changes in a key range.
 pub(super) struct Watch {
     kv: Kv,
+    is_pinned: bool,
     range: KeyRange,
     watch: kv::Watch,
     /// The event whose types are being looked up, so that a cancellation does not lose it.
@@ -29,39 +33,75 @@ impl Watch {
     ) -> Result<Self, kv::Error> {
         let watch = after.into_iter().fold(kv.watch(range.clone()), kv::WatchFrom::after);
         let watch = if wants_previous { watch.with_previous() } else { watch }.await?;
-        Ok(Self { kv, range, watch, current: None })
+        Ok(Self { kv, is_pinned: false, range, watch, current: None })
     }
 
-    /// A handle that is pinned to the cluster of the watch.
-    fn pinned(&self) -> Kv {
-        self.kv.of_revision(self.watch.revision())
+    /// Pins the handle to the cluster of the watch, once that is known.
+    fn pin(&mut self) {
+        if !self.is_pinned {
+            let revision = self.watch.revision();
+            self.kv = self.kv.of_revision(revision);
+            self.is_pinned = revision.cluster.is_some();
+        }
+    }
+}
+
+/// A `zmesh.Change`.
+pub(super) struct Change {
+    key: Key,
+    revision: (u64, Cluster),
+    entry: Option<Entry>,
+    previous: Option<Entry>,
+}
+
+impl<'py> IntoPyObject<'py> for Change {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let entry = self.entry.map(|entry| entry.into_pyobject(py)).transpose()?;
+        Ok(dataclass!(
+            py,
+            "zmesh._entries",
+            Change {
+                key: self.key,
+                value: entry
+                    .as_ref()
+                    .map(|entry| entry.getattr(intern!(py, "value")))
+                    .transpose()?,
+                entry: entry,
+                previous: self.previous,
+                _revision: self.revision,
+            }
+        ))
     }
 }
 
 impl Feed for Watch {
-    /// The key, the revision and its cluster, the entry and the previous entry.
-    type Item = (Key, (u64, Option<String>), Option<Entry>, Option<Entry>);
+    type Item = Change;
 
     async fn next(&mut self) -> Result<Option<Self::Item>, Failure> {
         let Event { revision, key, entry, previous } = match &self.current {
             Some(event) => event.clone(),
             None => self.current.insert(self.watch.next().await?).clone(),
         };
-        let kv = self.pinned();
-        let entry = Entry::typed(&kv, entry, revision).await;
-        let previous = Entry::typed(&kv, previous, revision).await;
+        self.pin();
+        let entry = Entry::typed(&self.kv, entry, revision).await;
+        let previous = Entry::typed(&self.kv, previous, revision).await;
         self.current = None;
-        Ok(Some((Key(key), (revision, cluster_of(&kv)), entry, previous)))
+        let revision = (revision, cluster_of(&self.kv));
+        Ok(Some(Change { key: Key(key), revision, entry, previous }))
     }
 
     async fn has_backlog(&mut self, _: Duration) -> Result<bool, Failure> {
-        let kv = self.pinned();
+        self.pin();
         let mut from = Position::after(self.watch.seen());
         while self.current.is_none() {
             let range = self.range.clone();
             let bytes_max = PAGE_BYTES_MAX;
             let query = EventQuery { range, from, limit: 1, bytes_max, wants_previous: false };
-            let found = kv.changes(query).await?;
+            let found = self.kv.changes(query).await?;
             if !found.events.is_empty() {
                 break;
             }

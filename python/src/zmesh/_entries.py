@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Union
 
 if TYPE_CHECKING:
-    from ._native import Committed, _EntryRow
+    from ._native import Committed
 
 Text = Union[str, bytes, bytearray, memoryview]
 """A key or a value. Text is encoded as UTF-8; any other type is a `TypeError`."""
@@ -93,6 +93,14 @@ class Change:
     previous: Entry | None
     """The previous entry, if the watch was started with ``previous=True``."""
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Revision:
+            # As for an entry.
+            if name != "revision":
+                raise AttributeError(f"'Change' object has no attribute {name!r}")
+            return Revision(*self._revision)
+
 
 @dataclass(frozen=True)
 class Outcome:
@@ -112,23 +120,3 @@ class Outcome:
 
     def __bool__(self) -> bool:
         return self.ok
-
-
-def entry_of(row: _EntryRow) -> Entry:
-    """Builds an entry from the tuple that the extension module returns."""
-    cluster, key, value, revision, created, version, lease, kind, length, ttl, expires_at = row
-    # The constructor of a frozen dataclass makes a slow call for each field.
-    entry = object.__new__(Entry)
-    fields = {
-        "key": key,
-        "value": value,
-        "version": version,
-        "lease": lease,
-        "kind": kind,
-        "length": length,
-        "ttl": ttl,
-        "expires_at": expires_at,
-        "_revisions": (cluster, revision, created),
-    }
-    object.__setattr__(entry, "__dict__", fields)
-    return entry

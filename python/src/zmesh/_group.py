@@ -100,8 +100,8 @@ class Delivery:
     """
 
     def __init__(self, log: LogBase, native: _native.Delivery) -> None:
-        row, tries = native.content()
-        self.record = Record(*row)
+        record, tries = native.content()
+        self.record = record
         self.tries = tries
         """Number of deliveries of this record, including this one."""
         self._log, self._runtime, self._native = log, log._runtime, native

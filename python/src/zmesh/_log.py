@@ -112,8 +112,7 @@ class Log(SubjectLog):
         >>> [record.text for record in await log.read("jobs", 1)]
         ['two', 'three']
         """
-        rows = await self._runtime.wait(self._native.read(topic, offset, limit, timeout))
-        return [Record(*row) for row in rows]
+        return await self._runtime.wait(self._native.read(topic, offset, limit, timeout))
 
     def tail(
         self,
@@ -475,8 +474,8 @@ class Log(SubjectLog):
         """
         rows = await self._runtime.wait(self._native.dead_records(topic, group, offset, limit, timeout))
         return [
-            DeadLetter(offset, tries, row and Record(*row), *(failure or (None, None, None)))
-            for offset, tries, row, failure in rows
+            DeadLetter(offset, tries, record, *(failure or (None, None, None)))
+            for offset, tries, record, failure in rows
         ]
 
     async def dead_letters(self, topic: str, group: str, *, timeout: Duration | None = None) -> list[int]:
@@ -520,9 +519,6 @@ class Tail(Stream[Record]):
 
     async def _open(self) -> _native.Source[Any]:
         return await self._runtime.wait(self._log._native.tail(*self._arguments))
-
-    def _item(self, row: _native._RecordRow) -> Record:
-        return Record(*row)
 
 
 def _row(record: Item) -> _Row:

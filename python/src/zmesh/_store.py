@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _native, txn
 from ._connection import Owner
-from ._entries import Change, Entry, Outcome, Revision, Text, entry_of
+from ._entries import Change, Entry, Outcome, Revision, Text
 from ._idempotency import IdempotencyKey, once
 from ._job_values import NewJobs
 from ._locks import Lease, Lock
@@ -93,8 +93,7 @@ class Kv:
         >>> entry.kind, entry.ttl
         ('string', None)
         """
-        row = await self._runtime.wait(self._native.describe(key, revision, timeout))
-        return row and entry_of(row)
+        return await self._runtime.wait(self._native.describe(key, revision, timeout))
 
     async def set(
         self,
@@ -164,8 +163,7 @@ class Kv:
         >>> [entry and entry.revision for entry in await kv.describe_many(["colour", "missing"])]
         [5, None]
         """
-        rows = await self._runtime.wait(self._native.describe_many(_listed(keys), revision, timeout))
-        return [row and entry_of(row) for row in rows]
+        return await self._runtime.wait(self._native.describe_many(_listed(keys), revision, timeout))
 
     async def set_many(
         self,
@@ -316,8 +314,7 @@ class Kv:
             do, otherwise = (_with_ids(it, once(idempotency_key, "", content)) for it in (do, otherwise))
         do, otherwise = tuple(map(_with_trace, do)), tuple(map(_with_trace, otherwise))
         operation = writer.transact(self._node._connection.log, when, do, otherwise, bound, timeout)
-        revision, failed, rows, committed = await self._runtime.wait(operation)
-        results = [_result(row) for row in rows]
+        revision, failed, results, committed = await self._runtime.wait(operation)
         was_processed = committed is not None and committed.was_processed
         return Outcome(failed is None, Revision(*revision), results, failed, was_processed, committed)
 
@@ -421,8 +418,7 @@ class Kv:
 
         >>> await kv.elected("scheduler")
         """
-        row = await self._runtime.wait(self._native.elected(election, timeout))
-        return row and entry_of(row)
+        return await self._runtime.wait(self._native.elected(election, timeout))
 
 
 def _listed(keys: Iterable[Text]) -> list[Text]:
@@ -464,12 +460,6 @@ def _content(it: txn.Operation) -> object:
     return it.kind, it.key, it.operand, it.previous, it.ttl, None if it.kind == "ack" else subject
 
 
-def _result(row: Any) -> Any:
-    if isinstance(row, list):
-        return [entry_of(it) for it in row]
-    return entry_of(row) if isinstance(row, tuple) else row
-
-
 def _bound(clusters: Iterable[str | None]) -> Revision | None:
     """Returns a revision of the one cluster that the arguments of a write belong to, if any."""
     bound = [Revision(0, cluster) for cluster in set(clusters) if cluster]
@@ -504,18 +494,13 @@ class Watch(Stream[Change]):
     async def _open(self) -> _native.Source[Any]:
         return await self._runtime.wait(self._store._native.watch(*self._arguments))
 
-    def _item(self, row: _native._ChangeRow) -> Change:
-        key, revision, after, before = row
-        entry, previous = after and entry_of(after), before and entry_of(before)
-        return Change(key, entry.value if entry else None, Revision(*revision), entry, previous)
-
 
 class _Listing:
     """The entries of a listing. Unlike a generator, it survives the cancellation of a step."""
 
     def __init__(self, runtime: Runtime, pages: _native.Pages) -> None:
         self._runtime, self._pages = runtime, pages
-        self._ready: deque[_native._EntryRow] = deque()
+        self._ready: deque[Entry] = deque()
 
     def __aiter__(self) -> _Listing:
         return self
@@ -526,8 +511,8 @@ class _Listing:
             if page is None:
                 raise StopAsyncIteration
             self._ready.extend(page)
-        return entry_of(self._ready.popleft())
+        return self._ready.popleft()
 
     def next_ready(self) -> Entry | None:
         """Returns the next entry if it has arrived."""
-        return entry_of(self._ready.popleft()) if self._ready else None
+        return self._ready.popleft() if self._ready else None

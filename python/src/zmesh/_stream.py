@@ -32,10 +32,15 @@ class Stream(Generic[T]):
 
     async def __anext__(self) -> T:
         source = self._source or await self._begin()
-        row = await self._runtime.wait(source.next(self._timeout, streaming.get()))
+        row = self._ready() or await self._runtime.wait(source.next(self._timeout, streaming.get()))
         if row is None:
             raise StopAsyncIteration
         return self._item(row)
+
+    def _ready(self) -> Any:
+        """Returns what the source has without a wait, which costs much less than one."""
+        # Only a wait notices that the caller of a streaming generator has left.
+        return self._source.ready() if self._source and streaming.get() is None else None
 
     async def _begin(self) -> Source[Any]:
         if self._source is None:
@@ -48,5 +53,6 @@ class Stream(Generic[T]):
         raise NotImplementedError
 
     def _item(self, row: Any) -> T:
-        """Builds an item from what the source returns."""
-        raise NotImplementedError
+        """Builds an item from what the source returns, unless that is one."""
+        item: T = row
+        return item

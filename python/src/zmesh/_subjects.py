@@ -116,8 +116,7 @@ class SubjectLog(LogBase):
 
         >>> record = await log.last_of("prices", "eu.tea")
         """
-        row = await self._runtime.wait(TopicSubjects(self._native, topic, timeout).last(pattern))
-        return row and Record(*row)
+        return await self._runtime.wait(TopicSubjects(self._native, topic, timeout).last(pattern))
 
     async def subject_counts(
         self, topic: str, pattern: str = ">", *, timeout: Duration | None = None

@@ -12,7 +12,7 @@ from typing import Any, Callable, Literal, get_args
 
 from . import _native
 from ._connection import Owner
-from ._stream import Stream, streaming
+from ._stream import Stream
 from ._time import Duration
 
 _LOG_INTERVAL = 1.0
@@ -140,8 +140,6 @@ class Subscription(Stream[Publication]):
     async def __anext__(self) -> Publication:
         if self._is_closed:
             raise StopAsyncIteration
-        if publication := self._ready():
-            return publication
         item: Publication | Loss
         while isinstance(item := await super().__anext__(), Loss):
             result = self._on_loss(item)
@@ -149,11 +147,8 @@ class Subscription(Stream[Publication]):
                 await result
         return item
 
-    def _ready(self) -> Publication | None:
-        """Returns the next message without a wait, if it has arrived and follows no loss."""
-        # Only a wait notices that the caller of a streaming generator has left.
-        is_open = not self._is_closed and streaming.get() is None
-        return self._source.ready() if self._source and is_open else None
+    def _ready(self) -> Any:
+        return None if self._is_closed else super()._ready()
 
     async def _open(self) -> _native.Source[Any]:
         await self._node._started()
@@ -164,8 +159,6 @@ class Subscription(Stream[Publication]):
         return source
 
     def _item(self, row: Any) -> Any:
-        if len(row) == 2:
-            return Loss(*row)
-        publication = Publication(*row)
-        self._missed += publication.missed
-        return publication
+        if isinstance(row, Publication):
+            self._missed += row.missed
+        return row

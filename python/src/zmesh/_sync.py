@@ -21,6 +21,7 @@ from ._records import Record
 from ._runtime import Runtime, Threads, arguments_of, blocking, direct, plain, run, wrapping
 from ._settings import AllowList
 from ._store import _Listing
+from ._stream import Stream
 from ._subscription import Publication
 from ._time import Duration
 
@@ -63,6 +64,21 @@ class Steps(Generic[T]):
             raise StopIteration from None
 
 
+class Items(Steps[T]):
+    """A blocking iterator over a stream."""
+
+    _steps: Stream[T]
+
+    def __next__(self) -> T:
+        return _next_item(self._steps)
+
+
+def _next_item(stream: Stream[T]) -> T:
+    """Takes an item that has arrived without a coroutine, which would take longer than the item."""
+    row = stream._ready()
+    return next(Steps(stream)) if row is None else stream._item(row)
+
+
 class Entries(Steps[Entry]):
     """A blocking iterator over the entries of a listing."""
 
@@ -94,7 +110,8 @@ class Subscription(_Entered[aio.Subscription]):
         return self
 
     def __next__(self) -> Publication:
-        return self._inner._ready() or next(Steps(self._inner))
+        publication: Publication = self._inner._ready() or next(Steps(self._inner))
+        return publication
 
     @property
     def missed(self) -> int:
@@ -111,7 +128,7 @@ class Replies(_Entered[aio.Replies[T]]):
         return self
 
     def __next__(self) -> T:
-        return next(Steps(self._inner))
+        return _next_item(self._inner)
 
     close = blocking(aio.Replies.close)
 
@@ -242,13 +259,12 @@ class Watch(_Entered[aio.Watch]):
     def __init__(self, inner: aio.Watch) -> None:
         super().__init__(inner)
         run(inner._begin())  # Start now, so that a change made right afterwards is not missed.
-        self._steps = Steps(inner)
 
     def __iter__(self) -> Watch:
         return self
 
     def __next__(self) -> Change:
-        return next(self._steps)
+        return _next_item(self._inner)
 
 
 class Lease(_Entered[aio.Lease]):
@@ -497,7 +513,7 @@ class Log(_Counterpart[aio.Log]):
     schedule = blocking(aio.Log.schedule)
     scheduled = blocking(aio.Log.scheduled)
     set_cursor = blocking(aio.Log.set_cursor)
-    tail = wrapping(aio.Log.tail, Steps[Record])
+    tail = wrapping(aio.Log.tail, Items[Record])
     topic = blocking(aio.Log.topic)
     topics = blocking(aio.Log.topics)
     trim = blocking(aio.Log.trim)
