@@ -17,6 +17,10 @@ struct BuildVersion {
     commit: Option<&'static str>,
 }
 
+/// `zmesh version` has no arguments.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {}
+
 /// Prints the versions.
 pub(crate) fn run(context: &Context) -> Result<(), Failure> {
     let version = version();
