@@ -5,11 +5,12 @@
 //! escaped.
 
 use std::io::Write;
+use std::iter::{once, repeat_n};
 
 use anstream::ColorChoice;
 use anstream::adapter::strip_str;
-use comfy_table::Table;
 use serde::Serialize;
+use unicode_width::UnicodeWidthStr;
 
 use failure::Failure;
 
@@ -98,11 +99,7 @@ impl Output {
 
     /// Writes records: a table, or JSON lines with `--json`.
     pub(crate) fn table_or_json<R: TableRow>(self, records: &[R]) -> Result<(), Failure> {
-        if self.json {
-            self.json_lines(records)
-        } else {
-            self.text(&table(records, true, self.terminal))
-        }
+        if self.json { self.json_lines(records) } else { self.raw(table(records, true).as_bytes()) }
     }
 
     /// Starts a list whose records are written as they arrive.
@@ -136,27 +133,50 @@ impl<R: TableRow> ListOutput<R> {
     fn flush(&mut self) -> Result<(), Failure> {
         let rows = std::mem::take(&mut self.rows);
         if self.has_header && !self.out.json {
-            return self.out.text(&table(&rows, false, self.out.terminal));
+            return self.out.raw(table(&rows, false).as_bytes());
         }
         self.has_header = true;
         self.out.table_or_json(&rows)
     }
 }
 
-fn table<R: TableRow>(records: &[R], with_header: bool, is_for_terminal: bool) -> String {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.set_header(R::COLUMNS.iter().map(|title| title.to_uppercase()));
-    // Cells are escaped before the layout, which depends on their width.
-    let shown =
-        |cell: String| if is_for_terminal { terminal::one_line(&cell).to_string() } else { cell };
-    table.add_rows(
-        records.iter().map(|record| Vec::from_iter(record.cells().into_iter().map(shown))),
-    );
+fn table<R: TableRow>(records: &[R], with_header: bool) -> String {
+    let header = Vec::from_iter(R::COLUMNS.iter().map(|title| title.to_uppercase()));
+    let rows = once(header).chain(records.iter().map(R::cells));
+    let rows = Vec::from_iter(rows.map(|cells| Vec::from_iter(cells.into_iter().map(Cell::new))));
     // The header counts for the width of the columns even if it is not shown.
-    let lines =
-        table.lines().skip(usize::from(!with_header)).map(|line| line.trim_end().to_owned());
-    lines.collect::<Vec<_>>().join("\n")
+    let mut widths = vec![0; R::COLUMNS.len()];
+    for row in &rows {
+        widths.iter_mut().zip(row).for_each(|(width, cell)| *width = cell.width.max(*width));
+    }
+    let mut text = String::new();
+    for row in &rows[usize::from(!with_header)..] {
+        let start = text.len();
+        for (cell, width) in row.iter().zip(&widths) {
+            text.push(' ');
+            text.push_str(&cell.text);
+            text.extend(repeat_n(' ', width - cell.width + 1));
+        }
+        text.truncate(start + text[start..].trim_end().len());
+        text.push('\n');
+    }
+    text
+}
+
+/// The text of a cell on one line, and the columns that it takes.
+struct Cell {
+    text: String,
+    width: usize,
+}
+
+impl Cell {
+    fn new(text: String) -> Self {
+        if text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~')) {
+            return Self { width: text.len(), text };
+        }
+        let text = terminal::one_line(&text).to_string();
+        Self { width: text.width(), text }
+    }
 }
 
 #[cfg(test)]
@@ -177,7 +197,13 @@ mod tests {
     /// Columns are aligned and lines have no trailing whitespace, so that pasted output is clean.
     #[test]
     fn table_has_aligned_columns() {
-        let text = table(&[Row("a", 1), Row("long", 20)], true, false);
-        assert_eq!(text, " NAME  COUNT\n a     1\n long  20");
+        let text = table(&[Row("a", 1), Row("long", 20)], true);
+        assert_eq!(text, " NAME  COUNT\n a     1\n long  20\n");
+    }
+
+    #[test]
+    fn wide_and_control_characters_keep_the_columns() {
+        let text = table(&[Row("日本語", 1), Row("a\nb", 2)], false);
+        assert_eq!(text, " 日本語  1\n a\\nb    2\n");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use zmesh::config::{Period, Size};
 use zmesh::kv::{Attributes, Entry, Eviction, Kind, State, Usage};
@@ -13,12 +13,11 @@ use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 
 /// One key in a list.
-#[derive(Serialize)]
-#[serde(transparent)]
 pub(super) struct Row {
-    json: Value,
-    #[serde(skip)]
-    cells: [String; 7],
+    entry: Entry,
+    attributes: Attributes,
+    /// Whether the value was not fetched.
+    is_key_only: bool,
 }
 
 /// A [`Row`] with all columns. Only a terminal gets it, because scripts count the columns.
@@ -27,21 +26,19 @@ pub(super) struct Row {
 pub(super) struct WideRow(pub(super) Row);
 
 impl Row {
-    pub(super) fn new(found: &Entry, attributes: &Attributes, is_key_only: bool) -> Self {
-        let mut json = entry(found, attributes);
-        let mut value = text(&found.value);
-        if is_key_only {
-            // The value was not fetched. Omit the field, so that it is not mistaken for an empty
-            // value.
+    pub(super) fn new(entry: &Entry, attributes: &Attributes, is_key_only: bool) -> Self {
+        Self { entry: entry.clone(), attributes: *attributes, is_key_only }
+    }
+}
+
+impl Serialize for Row {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut json = entry(&self.entry, &self.attributes);
+        if self.is_key_only {
+            // The field is omitted, so that it is not mistaken for an empty value.
             json.as_object_mut().map(|fields| (fields.remove("value"), fields.remove("encoding")));
-            value = String::new();
         }
-        let lease = found.lease.map_or_else(|| "-".to_owned(), |lease| lease.to_string());
-        let revision = found.revision.to_string();
-        let version = found.version.to_string();
-        let kind = attributes.kind.to_string();
-        let ttl = attributes.ttl.map_or_else(|| "-".to_owned(), seconds);
-        Self { json, cells: [text(&found.key), kind, ttl, revision, version, lease, value] }
+        json.serialize(serializer)
     }
 }
 
@@ -49,7 +46,10 @@ impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["key", "revision", "version", "lease", "value"];
 
     fn cells(&self) -> Vec<String> {
-        [&self.cells[..1], &self.cells[3..]].concat()
+        let Entry { key, value, revision, version, lease, .. } = &self.entry;
+        let lease = lease.map_or_else(|| "-".to_owned(), |lease| lease.to_string());
+        let value = if self.is_key_only { String::new() } else { text(value) };
+        vec![text(key), revision.to_string(), version.to_string(), lease, value]
     }
 }
 
@@ -58,7 +58,10 @@ impl TableRow for WideRow {
         &["key", "type", "ttl", "revision", "version", "lease", "value"];
 
     fn cells(&self) -> Vec<String> {
-        self.0.cells.to_vec()
+        let Attributes { kind, ttl, .. } = self.0.attributes;
+        let mut cells = self.0.cells();
+        cells.splice(1..1, [kind.to_string(), ttl.map_or_else(|| "-".to_owned(), seconds)]);
+        cells
     }
 }
 
