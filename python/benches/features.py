@@ -18,8 +18,10 @@ import sys
 from collections import defaultdict
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from operator import truediv
 
-from interfaces.catalog import FEATURES, INTERFACES, Feature, baseline
+from interfaces.catalog import FEATURES, INTERFACES, Feature, peer
+from interfaces.rust import Rust
 from interfaces.system import Input, Servers, System, Timer
 
 ROUND_SECONDS = 0.04
@@ -37,29 +39,27 @@ class Row:
     feature: Feature
     interface: type[System]
     seconds: dict[int, float] = field(default_factory=dict)
-    ratios: dict[int, float] = field(default_factory=dict)
-
-    def shown_ratios(self) -> list[float | None]:
-        """For the small and the large input. Beside Rust, a small one would only measure the client."""
-        other = baseline(self.interface, self.feature)
-        small = self.ratios.get(self.feature.small) if other and other.is_peer else None
-        return [small, self.ratios.get(self.feature.large)]
+    to_peer: dict[int, float] = field(default_factory=dict)
+    to_rust: dict[int, float] = field(default_factory=dict)
 
     def worst(self) -> float:
-        """The lowest ratio."""
-        return min((it for it in self.shown_ratios() if it), default=math.inf)
+        """The lowest ratio to the peer, or without one that of the large input to Rust."""
+        return min(self.to_peer.values(), default=self.to_rust.get(self.feature.large, math.inf))
+
+    def growth(self) -> float:
+        """The power of the input with which the time grows."""
+        return math.log(self.seconds[self.feature.large] / self.seconds[part_of(self.feature)], STEP)
 
     def __str__(self) -> str:
-        feature, other = self.feature, baseline(self.interface, self.feature)
-        times = "; ".join(f"{1e3 * self.seconds[it]:,.2f}" for it in (feature.small, feature.large))
-        ratios = "; ".join(f"{it:.2f}" if it else "-" for it in self.shown_ratios()) if other else ""
-        growth = math.log(self.seconds[feature.large] / self.seconds[part_of(feature)], STEP)
+        feature, other, growth = self.feature, peer(self.interface, self.feature), self.growth()
+        to_rust = self.to_rust.get(feature.large)
         cells = [
-            f"{feature.name.replace('_', ' ')}: {feature.small:,}; {feature.large:,} {feature.unit}",
+            str(feature),
             self.interface.name,
-            times,
+            "; ".join(f"{1e3 * self.seconds[it]:,.2f}" for it in (feature.small, feature.large)),
             other.name if other else "",
-            ratios,
+            "; ".join(f"{it:.2f}" for it in self.to_peer.values()),
+            f"{to_rust:.2f}" if to_rust else "",
             f"**{growth:.1f}**" if growth > EXPONENT_MAX else f"{growth:z.1f}",
         ]
         return f"| {' | '.join(cells)} |"
@@ -85,20 +85,23 @@ def take_turns(timers: dict[type[System], Timer], rounds: int) -> dict[type[Syst
 
 def measure(feature: Feature, size: int, rows: list[Row], options: argparse.Namespace) -> None:
     """Adds the results for one size to the rows of a feature."""
-    others = {row.interface: baseline(row.interface, feature) for row in rows}
-    compared = [] if size == part_of(feature) else [it for it in others.values() if it]
+    peers = {row.interface: peer(row.interface, feature) for row in rows if size != part_of(feature)}
+    rust = [Rust] if size == feature.large and Rust.has(feature.name) else []
+    kinds = dict.fromkeys([*(row.interface for row in rows), *filter(None, peers.values()), *rust])
     with ExitStack() as stack:
         servers = Servers(stack)
-        timers = {
-            system: system(servers).timer(feature.name, Input(system.__name__.lower(), size, options.seed))
-            for system in dict.fromkeys([*others, *compared])
-        }
+        systems = {it(servers): Input(it.__name__.lower(), size, options.seed) for it in kinds}
+        timers = {type(it): it.timer(feature.name, given) for it, given in systems.items()}
         seconds = take_turns(timers, options.rounds)
+        for system, given in systems.items():
+            system.check(feature.name, given)
     for row in rows:
         ours = seconds[row.interface]
         row.seconds[size] = statistics.median(ours)
-        if (other := others[row.interface]) in compared:
-            row.ratios[size] = statistics.median(theirs / own for theirs, own in zip(seconds[other], ours))
+        if other := peers.get(row.interface):
+            row.to_peer[size] = statistics.median(map(truediv, seconds[other], ours))
+        if rust and row.interface is not Rust:
+            row.to_rust[size] = statistics.median(map(truediv, seconds[Rust], ours))
 
 
 def main() -> None:
@@ -122,9 +125,8 @@ def main() -> None:
             measure(feature, size, rows, options)
         table += rows
     if not options.test:
-        print(
-            "| feature and inputs | interface | ms | baseline | ratio | growth |\n|---|---|--:|---|--:|--:|"
-        )
+        print("| feature and inputs | interface | ms | peer | to the peer | to Rust | growth |")
+        print("|---|---|--:|---|--:|--:|--:|")
         print(*sorted(table, key=Row.worst), sep="\n")
 
 

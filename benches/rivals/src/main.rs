@@ -61,7 +61,10 @@ fn main() {
             (system.run)(role, &Shape::new((*shape).to_owned()), &addresses);
         }
         ["--features", address] => {
-            features::take_orders(address).expect("every operation succeeds")
+            features::library::run(address).expect("every operation succeeds");
+        }
+        ["--features", nats, valkey] => {
+            features::peers::run(nats, valkey).expect("every operation succeeds");
         }
         ["--instructions", directory, names @ ..] => {
             instructions::count(&shapes(names, instructions::is_counted), Path::new(directory));

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .commands import Commands, Etcdctl, StartedRust
+from .commands import Commands, Etcdctl
 from .gateways import EtcdGateway, Gateway
 from .nats_clients import NatsPort, NatsPy, NatsServer
 from .python import Python
 from .redis_clients import RedisPort, RedisPy, Valkey
-from .rust import Rust
+from .rust import Rust, RustPeers
 from .system import System
 from .workers import Celery
-from .zeromq import ZeromqPort
+from .zeromq import Proxies, ZeromqPort
 
 
 @dataclass(frozen=True)
@@ -23,6 +23,9 @@ class Feature:
     small: int
     large: int
     unit: str
+
+    def __str__(self) -> str:
+        return f"{self.name.replace('_', ' ')}: {self.small:,}; {self.large:,} {self.unit}"
 
 
 FEATURES = [
@@ -41,7 +44,7 @@ FEATURES = [
     Feature("append", 10, 10_000, "records"),
     Feature("read", 10, 10_000, "records"),
     Feature("consume", 10, 1_000, "records"),
-    Feature("enqueue", 1, 1_000, "jobs"),
+    Feature("enqueue", 1, 100, "jobs"),
     Feature("enqueue_many", 10, 1_000, "jobs"),
     Feature("fan_out", 10, 1_000, "jobs"),
     Feature("dump", 100, 100_000, "keys"),
@@ -49,17 +52,17 @@ FEATURES = [
 ]
 
 INTERFACES: dict[type[System], list[type[System]]] = {
-    Rust: [],
-    Python: [NatsPy, RedisPy, Celery, Rust],
-    Commands: [Etcdctl, StartedRust],
-    Gateway: [EtcdGateway, Rust],
+    Rust: [RustPeers],
+    Python: [NatsPy, RedisPy, NatsServer, Celery],
+    Commands: [Etcdctl],
+    Gateway: [EtcdGateway],
     RedisPort: [Valkey],
     NatsPort: [NatsServer],
-    ZeromqPort: [Rust],
+    ZeromqPort: [Proxies, RedisPy],
 }
-"""Each with its baselines, in order of preference."""
+"""Each with what a user would pick instead, in order of preference."""
 
 
-def baseline(interface: type[System], feature: Feature) -> type[System] | None:
-    """The first baseline that has the feature."""
+def peer(interface: type[System], feature: Feature) -> type[System] | None:
+    """The first peer that has the feature."""
     return next((it for it in INTERFACES[interface] if it.has(feature.name)), None)

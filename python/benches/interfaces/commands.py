@@ -6,14 +6,14 @@ import json
 import os
 import shutil
 import subprocess
+import time
 from itertools import count, islice
 
-from .gateways import EtcdGateway, transaction
-from .rust import Rust
-from .system import ZMESH, Input, Operation, Servers, System, Timer, expect
+from .gateways import EtcdGateway, reads, transaction
+from .system import MESSAGES_AHEAD, WAIT, ZMESH, Input, Native, Operation, Servers, System, chunks, expect
 
 
-class Commands(System):
+class Commands(Native):
     """Those of zmesh."""
 
     name = "CLI"
@@ -40,12 +40,35 @@ class Commands(System):
         assert self.servers.rust
         return self.lines(given.size, "call", "count", str(given.size), "--stream")
 
+    def publish(self, given: Input) -> Operation:
+        """A command publishes only one message, so it subscribes to those of the Python package."""
+        command, node = [ZMESH, "subscribe", given.name, "--policy=block"], self.servers.node
+        subscriber = subprocess.Popen(command, stdout=subprocess.PIPE, env=self.environment)
+        lines = self.servers.stack.enter_context(subscriber).stdout or ()
+        self.servers.stack.callback(subscriber.kill)
+        while not node.publish(given.name, b"first"):
+            time.sleep(0.01)
+        next(iter(lines))
+
+        def run() -> None:
+            for values in chunks(given.values, MESSAGES_AHEAD):
+                for value in values:
+                    node.publish(given.name, value)
+                expect([it.split()[-1] for it in islice(lines, len(values))], values)
+
+        return run
+
     def set(self, given: Input) -> Operation:
         return lambda: self.run("kv", "set", given.name, "-", given=given.payload)
 
     def get(self, given: Input) -> Operation:
         self.set(given)()
         return lambda: expect(given.payload in self.run("kv", "get", given.name), True)
+
+    def get_many(self, given: Input) -> Operation:
+        self.servers.fill_keys(given)
+        text = json.dumps(reads(given)).encode()
+        return lambda: expect(len(json.loads(self.run("kv", "txn", given=text))["results"]), given.size)
 
     def list(self, given: Input) -> Operation:
         self.servers.fill_keys(given)
@@ -78,6 +101,16 @@ class Commands(System):
     def consume(self, given: Input) -> Operation:
         self.servers.fill_topic(given)
         return lambda: self.lines(given.size, "log", "consume", given.name, given.fresh(), "--until-empty")()
+
+    def enqueue(self, given: Input) -> Operation:
+        assert self.servers.rust
+
+        def run() -> None:
+            ids = [self.run("job", "enqueue", "rust", str(it)).strip().decode() for it in range(given.size)]
+            shown = [self.run("job", "show", "rust", it, f"--wait={WAIT}s", "--json") for it in ids]
+            expect([json.loads(it)["result"] for it in shown], [2 * it for it in range(given.size)])
+
+        return run
 
     def dump(self, given: Input) -> Operation:
         self.servers.fill_keys(given)
@@ -117,6 +150,11 @@ class Etcdctl(System):
         self.set(given)()
         return lambda: expect(given.payload in self.run("get", given.name), True)
 
+    def get_many(self, given: Input) -> Operation:
+        self.fill_keys(given)
+        text = ("\n" + "".join(f"get {key}\n" for key in given.items) + "\n\n").encode()
+        return lambda: expect(self.run("txn", given=text).count(given.prefix.encode()), given.size)
+
     def list(self, given: Input) -> Operation:
         self.fill_keys(given)
         return lambda: expect(self.run("get", given.prefix, "--prefix").count(b"\n"), 2 * given.size)
@@ -153,17 +191,3 @@ class Etcdctl(System):
             shutil.rmtree(folder / "restored")
 
         return run
-
-
-class StartedRust(Rust):
-    """The operation from Rust, and the start of a program that does nothing."""
-
-    name = "Rust and `true`"
-
-    def timer(self, feature: str, given: Input) -> Timer:
-        """Adds the two times."""
-        timers = super().timer(feature, given), System.timer(self, "start", given)
-        return lambda repeats: sum(timer(repeats) for timer in timers)
-
-    def start(self, _: Input) -> Operation:
-        return lambda: subprocess.run(["true"], input=b"", capture_output=True, check=True)

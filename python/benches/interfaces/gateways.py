@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import base64
 import json
+from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
-from .system import WAIT, Input, Operation, Servers, System, expect
+from .system import MESSAGES_AHEAD, WAIT, Input, Native, Operation, Servers, System, chunks, expect
 
 RAW = "application/octet-stream"
 
@@ -39,7 +40,7 @@ class Client(System):
         return json.loads(self.send(method, path, body, "application/json") or "null")
 
 
-class Gateway(Client):
+class Gateway(Client, Native):
     """That of zmesh."""
 
     name = "HTTP"
@@ -47,10 +48,26 @@ class Gateway(Client):
     def port(self) -> int:
         return self.servers.port("http")
 
+    def events(self, connection: HTTPConnection, path: str) -> Iterator[Any]:
+        connection.request("GET", path, headers={"Accept": "text/event-stream"})
+        return (json.loads(it[5:]) for it in connection.getresponse() if it.startswith(b"data:"))
+
     def call(self, given: Input) -> Operation:
         assert self.servers.rust
         text = given.payload.decode()
         return lambda: expect(self.ask("POST", "/v1/calls/echo", text), text)
+
+    def publish(self, given: Input) -> Operation:
+        path = f"/v1/publications/{given.name}"
+        events = self.events(self.servers.stack.enter_context(self.connect()), path)
+
+        def run() -> None:
+            for values in chunks(given.values, MESSAGES_AHEAD):
+                for value in values:
+                    self.send("POST", path, value)
+                expect([it["value"].encode() for it in islice(events, len(values))], values)
+
+        return run
 
     def set(self, given: Input) -> Operation:
         return lambda: self.send("PUT", f"/v1/keys/{given.name}", given.payload)
@@ -58,6 +75,10 @@ class Gateway(Client):
     def get(self, given: Input) -> Operation:
         self.set(given)()
         return lambda: expect(self.send("GET", f"/v1/keys/{given.name}"), given.payload)
+
+    def get_many(self, given: Input) -> Operation:
+        self.servers.fill_keys(given)
+        return lambda: expect(len(self.ask("POST", "/v1/transactions", reads(given))["results"]), given.size)
 
     def list(self, given: Input) -> Operation:
         self.servers.fill_keys(given)
@@ -71,9 +92,8 @@ class Gateway(Client):
 
         def run() -> None:
             with self.connect() as connection:
-                connection.request("GET", path, headers={"Accept": "text/event-stream"})
-                data = (it[5:] for it in connection.getresponse() if it.startswith(b"data:"))
-                expect({json.loads(it)["key"] for it in islice(data, given.size)}, given.items.keys())
+                events = self.events(connection, path)
+                expect({it["key"] for it in islice(events, given.size)}, given.items.keys())
 
         return run
 
@@ -109,6 +129,21 @@ class Gateway(Client):
 
         return run
 
+    def enqueue(self, given: Input) -> Operation:
+        assert self.servers.rust
+
+        def run() -> None:
+            jobs = [self.ask("POST", "/v1/queues/rust/jobs", it)["status"] for it in range(given.size)]
+            results = [self.ask("GET", f"{it}?wait=30s")["result"] for it in jobs]
+            expect(results, [2 * it for it in range(given.size)])
+
+        return run
+
+
+def reads(given: Input) -> object:
+    """Reads the items, in the JSON of zmesh."""
+    return {"then": [{"get": key} for key in given.items]}
+
 
 def transaction(given: Input) -> object:
     """Sets the items, in the JSON of zmesh."""
@@ -131,6 +166,9 @@ class EtcdGateway(Client):
 
     def post(self, path: str, **fields: object) -> Any:
         return self.ask("POST", f"/v3/{path}", fields)
+
+    def keys(self, given: Input) -> dict[str, str]:
+        return {"key": encoded(given.prefix), "range_end": encoded(f"{given.name}0")}
 
     def put_all(self, items: dict[str, bytes], *conditions: object) -> None:
         puts = [{"request_put": {"key": encoded(key), "value": encoded(it)}} for key, it in items.items()]
@@ -155,10 +193,26 @@ class EtcdGateway(Client):
 
         return run
 
+    def get_many(self, given: Input) -> Operation:
+        self.fill_keys(given)
+        steps = [{"request_range": {"key": encoded(key)}} for key in given.items]
+        return lambda: expect(len(self.post("kv/txn", success=steps)["responses"]), given.size)
+
     def list(self, given: Input) -> Operation:
         self.fill_keys(given)
-        keys = {"key": encoded(given.prefix), "range_end": encoded(f"{given.name}0")}
-        return lambda: expect(len(self.post("kv/range", **keys)["kvs"]), given.size)
+        return lambda: expect(len(self.post("kv/range", **self.keys(given))["kvs"]), given.size)
+
+    def watch(self, given: Input) -> Operation:
+        watch = {"create_request": {**self.keys(given), "start_revision": self.fill_keys(given) + 1}}
+
+        def run() -> None:
+            with self.connect() as connection:
+                connection.request("POST", "/v3/watch", json.dumps(watch))
+                pages = (json.loads(it)["result"].get("events", []) for it in connection.getresponse())
+                events = islice(chain.from_iterable(pages), given.size)
+                expect({base64.b64decode(it["kv"]["key"]).decode() for it in events}, given.items.keys())
+
+        return run
 
     def transaction(self, given: Input) -> Operation:
         is_absent = {"key": encoded(given.name), "target": "VERSION", "version": 0}

@@ -119,6 +119,18 @@ class NatsServer(NatsPy):
 
         return run
 
+    async def read(self, given: Input) -> Operation:
+        await (await self.append(given))()
+        jetstream = self.client.jetstream(timeout=WAIT)
+
+        async def run() -> None:
+            reader = await jetstream.subscribe(given.name, stream=given.name, ordered_consumer=True)
+            messages = reader.messages
+            expect([(await messages.__anext__()).data for _ in given.values], given.values)
+            await reader.unsubscribe()
+
+        return run
+
     async def consume(self, given: Input) -> Operation:
         await (await self.append(given))()
         jetstream = self.client.jetstream(timeout=WAIT)

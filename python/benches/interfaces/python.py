@@ -8,10 +8,10 @@ import zmesh
 from zmesh import txn
 
 from . import workers
-from .system import WAIT, Input, Operation, Servers, System, expect
+from .system import WAIT, Input, Native, Operation, Servers, expect
 
 
-class Python(System):
+class Python(Native):
     """Handlers and subscribers are on a second node of the same process."""
 
     name = "Python"

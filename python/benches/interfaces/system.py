@@ -31,6 +31,8 @@ ZMESH = os.environ.get("ZMESH", "zmesh")
 WAIT = 60
 """The seconds after which an operation has failed."""
 VALUE_BYTES = 128
+MESSAGES_AHEAD = 250
+"""How far one thread publishes ahead of what it reads through a pipe or an HTTP connection."""
 BATCH_KEYS = 100
 """Transactions of zmesh and of etcd have at most 128 operations."""
 
@@ -147,7 +149,15 @@ class Servers:
     def rust(self) -> subprocess.Popen[str]:
         """The Rust program, which serves `echo`, `count` and the queue `rust`, and takes orders."""
         assert self.node
-        command = [os.environ.get("ZMESH_RIVALS", "zmesh-rivals"), "--features", self.address]
+        return self._rivals(self.address)
+
+    @cached_property
+    def rust_peers(self) -> subprocess.Popen[str]:
+        """The Rust program that takes orders for nats-server and Valkey."""
+        return self._rivals(f"127.0.0.1:{self.nats}", f"redis://127.0.0.1:{self.valkey}")
+
+    def _rivals(self, *addresses: str) -> subprocess.Popen[str]:
+        command = [os.environ.get("ZMESH_RIVALS", "zmesh-rivals"), "--features", *addresses]
         program = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.stack.enter_context(program)
         assert program.stdout and program.stdout.readline() == "ready\n"
@@ -174,7 +184,6 @@ class System:
     """An interface or a baseline. A method with the name of a feature prepares its operation."""
 
     name: ClassVar[str]
-    is_peer: ClassVar[bool] = True
 
     def __init__(self, servers: Servers) -> None:
         self.servers = servers
@@ -183,6 +192,9 @@ class System:
     def has(cls, feature: str) -> bool:
         """Whether it has a feature."""
         return getattr(cls, feature, None) is not None
+
+    def check(self, feature: str, given: Input) -> None:
+        """Checks what the operation has stored, unless another feature reads that through this system."""
 
     def timer(self, feature: str, given: Input) -> Timer:
         """Prepares the operation of a feature."""
@@ -195,3 +207,22 @@ class System:
             return time.perf_counter() - began
 
         return run
+
+
+class Native(System):
+    """An interface whose keys, topics and documents are those that the Python package reads."""
+
+    def check(self, feature: str, given: Input) -> None:
+        """Reads the data back."""
+        node = self.servers.node
+        if feature == "set":
+            expect(node.kv.get(given.name), given.payload)
+        elif feature == "transaction":
+            expect({it.key for it in node.kv.list(given.prefix)}, given.items.keys())
+        elif feature == "append":
+            expect([it.value for it in node.log.read(given.name, 0, limit=given.size)], given.values)
+        elif feature == "document":
+            document = node.documents.open(given.name).view().value
+            expect((len(document), document["n"] > 0), (1 + given.size, True))
+        elif feature == "restore":
+            expect(node.kv.count(f"{given.name}-0/"), given.size)
