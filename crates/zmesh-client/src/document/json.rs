@@ -112,8 +112,11 @@ pub(super) fn is_same(one: &Value, other: &Value) -> bool {
             one == other && one.as_f64().map(f64::to_bits) == other.as_f64().map(f64::to_bits)
         }
         (Value::Object(one), Value::Object(other)) => {
-            one.len() == other.len()
-                && one.iter().all(|(name, a)| other.get(name).is_some_and(|b| is_same(a, b)))
+            // The names have the same order, unless a program has enabled `preserve_order`.
+            let mut pairs = one.iter().zip(other).map(|((name, a), (beside, b))| {
+                (a, if name == beside { Some(b) } else { other.get(name) })
+            });
+            one.len() == other.len() && pairs.all(|(a, b)| b.is_some_and(|b| is_same(a, b)))
         }
         _ => one == other,
     }

@@ -72,6 +72,28 @@ impl Batch {
         record::decode(&self.records, self.count)
     }
 
+    /// The part with at most `count` records from the offset `from`, unless that is empty.
+    ///
+    /// # Errors
+    ///
+    /// As [`decode`](Self::decode).
+    pub fn part(&self, from: u64, count: usize) -> Result<Option<Self>, InvalidRecord> {
+        let skipped = u32::try_from(from.saturating_sub(self.base)).unwrap_or(u32::MAX);
+        let left = self.count.saturating_sub(skipped);
+        let count = u32::try_from(count).unwrap_or(u32::MAX).min(left);
+        if count == 0 {
+            return Ok(None);
+        }
+        let length = |records: &[u8], count| {
+            record::length(records, count, LEVEL_MAX).ok_or(InvalidRecord::Damaged)
+        };
+        let mut records = self.records.slice(length(&self.records, skipped)?.0..);
+        if count < left {
+            records.truncate(length(&records, count)?.0);
+        }
+        Ok(Some(Self { base: self.base + u64::from(skipped), count, records, ..*self }))
+    }
+
     /// Strips the headers, for readers that do not support them.
     pub fn without_headers(self) -> Self {
         match record::length(&self.records, self.count, LEVEL_MAX) {

@@ -391,9 +391,15 @@ impl BodyPart {
 /// Returns the encoding of a value, and the length of its JSON string without the quotes.
 fn form(value: &[u8]) -> (Coding, usize) {
     match str::from_utf8(value) {
+        Ok(_) if is_plain(value) => (Coding::Utf8, value.len()),
         Ok(_) => (Coding::Utf8, value.iter().map(|byte| escaped(*byte).1).sum()),
         Err(_) => base64_form(value),
     }
+}
+
+/// Whether no byte is [`escaped`]. Without an early exit, the loop takes many bytes at a time.
+fn is_plain(text: &[u8]) -> bool {
+    text.iter().fold(true, |all, byte| all & !matches!(byte, ..b' ' | b'"' | b'\\'))
 }
 
 fn base64_form(value: &[u8]) -> (Coding, usize) {

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use super::trie::{Trie, words};
 
 /// The memory of a subscription, and of each word of its pattern, apart from their texts.
-const SUBSCRIPTION_BYTES: usize = 1 << 10;
-const WORD_BYTES: usize = 1 << 10;
+const SUBSCRIPTION_BYTES: usize = 5 << 9;
+const WORD_BYTES: usize = 3 << 7;
 
 /// Identifies a client. Slots are reused; serial numbers are not.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -114,7 +114,8 @@ impl SubjectTable {
             self.plain.extend(group.is_none().then(|| (pattern.into(), id)));
             let pattern = pattern.into();
             let group = group.map(Into::into);
-            SubjectInterest { pattern, group, is_retired: false, subscribers: Vec::new(), turn: 0 }
+            let subscribers = Vec::with_capacity(1);
+            SubjectInterest { pattern, group, is_retired: false, subscribers, turn: 0 }
         });
         let subscriber =
             NatsSubscriber { client, sid: sid.into(), delivered: 0, delivered_max: u64::MAX };

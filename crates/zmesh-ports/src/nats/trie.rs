@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 /// Values by pattern. Each level stands for one word.
 #[derive(Debug)]
 pub(super) struct Trie<T> {
-    literal: BTreeMap<Box<[u8]>, Self>,
+    /// Boxed, because a map allocates eleven places even for one word.
+    literal: BTreeMap<Box<[u8]>, Box<Self>>,
     /// The level of `*`.
     any: Option<Box<Self>>,
     /// The values of the patterns that end at this level.
@@ -48,7 +49,7 @@ impl<T: Copy + Eq> Trie<T> {
     fn search<'a>(&self, mut words: impl Clone + Iterator<Item = &'a [u8]>, found: &mut Vec<T>) {
         let Some(word) = words.next() else { return found.extend(&self.exact) };
         found.extend(&self.rest);
-        for level in self.literal.get(word).into_iter().chain(self.any.as_deref()) {
+        for level in self.literal.get(word).into_iter().chain(&self.any) {
             level.search(words.clone(), found);
         }
     }

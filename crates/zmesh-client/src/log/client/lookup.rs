@@ -129,16 +129,28 @@ impl Topic {
 
     /// Reads records from the incarnation `of`, or from the current incarnation if `of` is `None`.
     /// Also returns the incarnation that was read.
-    #[erased]
     pub(in crate::log) async fn read_of(
         &self,
         of: Option<TopicOrigin>,
         from: u64,
         limits: ReadLimits,
     ) -> Result<(TopicOrigin, Records, Vec<Headers>), Error> {
+        self.read_up_to(of, from, limits, limits.records.max(1) as usize).await
+    }
+
+    /// Like [`read_of`](Self::read_of), but keeps `count` records of a page whose last batch exceeds
+    /// the limits.
+    #[erased]
+    pub(super) async fn read_up_to(
+        &self,
+        of: Option<TopicOrigin>,
+        from: u64,
+        limits: ReadLimits,
+        count: usize,
+    ) -> Result<(TopicOrigin, Records, Vec<Headers>), Error> {
         let (origin, page) = self.page_of(of, from, limits).await?;
         let Page { first, next: end, gaps, .. } = page;
-        let (records, headers) = stored(&page, from)?.into_iter().unzip();
+        let (records, headers) = stored(&page, from, count)?.into_iter().unzip();
         Ok((origin, Records { first, end, gaps, records }, headers))
     }
 
@@ -273,13 +285,18 @@ pub(super) fn page(answer: (NodeId, Applied)) -> Result<Page, Error> {
     request::decode(answer, ReadRecords::response)
 }
 
-/// Decodes the records of a page and their headers, starting at offset `from`.
-pub(super) fn stored(page: &Page, from: u64) -> Result<Vec<(Stored, Headers)>, Error> {
+/// Decodes the records of a page and their headers, at most `count` from offset `from`. A page has
+/// whole batches, which may be far larger.
+pub(super) fn stored(
+    page: &Page,
+    from: u64,
+    count: usize,
+) -> Result<Vec<(Stored, Headers)>, Error> {
     let mut all = Vec::new();
     for batch in &page.batches {
-        let Batch { base, timestamp, .. } = *batch;
-        let records = (base..).zip(batch.decode_with_headers()?);
-        let wanted = records.filter(|(offset, _)| *offset >= from);
+        let Some(batch) = batch.part(from, count - all.len())? else { continue };
+        let Batch { base, timestamp, .. } = batch;
+        let wanted = (base..).zip(batch.decode_with_headers()?);
         all.extend(wanted.map(|(offset, WithHeaders { record, headers })| {
             (Stored { offset, timestamp, record }, headers)
         }));

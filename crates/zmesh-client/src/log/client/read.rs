@@ -122,10 +122,7 @@ impl Topic {
         let is_page = limits.bytes != u32::MAX;
         let wanted = limits.records.max(1) as usize;
         let first = if is_page { limits } else { page_limits(wanted) };
-        let (origin, mut found, mut headers) = self.read_of(of, from, first).await?;
-        // A page has whole batches.
-        found.records.truncate(wanted);
-        headers.truncate(wanted);
+        let (origin, mut found, mut headers) = self.read_up_to(of, from, first, wanted).await?;
         if !is_page && let Some(last) = found.records.last() {
             let offsets = last.offset + 1..found.end;
             let reader = RangeReader { topic: self.clone(), origin: Some(origin), offsets };
@@ -159,7 +156,8 @@ impl RangeReader {
             return Ok((Vec::new(), None));
         }
         let limits = page_limits(wanted);
-        let (origin, page, headers) = topic.read_of(origin, offsets.start, limits).await?;
+        let (origin, page, headers) =
+            topic.read_up_to(origin, offsets.start, limits, wanted.max(1)).await?;
         let end = offsets.end.min(page.end);
         let rest = page.records.last().map(|last| last.offset + 1..end);
         let rest = rest.map(|offsets| Self { topic, origin: Some(origin), offsets });

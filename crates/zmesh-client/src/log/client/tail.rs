@@ -450,7 +450,7 @@ impl PageSource {
 
 /// Decodes a page. Unless it is empty or the topic has gaps, it must start at the requested offset.
 fn records(page: &Page, from: u64) -> Result<FoundRecords, Error> {
-    let records = stored(page, from)?;
+    let records = stored(page, from, usize::MAX)?;
     let is_valid = records.first().is_some_and(|(first, _)| first.offset == from || page.gaps);
     if is_valid || page.batches.is_empty() {
         Ok((records, page.next))
