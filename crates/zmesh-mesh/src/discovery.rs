@@ -44,9 +44,6 @@ const PARTS_MAX: usize = 4;
 const PART_PEERS: usize = 16;
 /// How long changes are batched into one gossip message.
 const GOSSIP_DEBOUNCE: Duration = Duration::from_millis(100);
-/// Maximum random delay before a gossiped address is dialed, so that the nodes that learn it do not
-/// all dial simultaneously.
-const DIAL_JITTER: Duration = Duration::from_millis(200);
 /// The most handshakes that gossip keeps under way, so that a busy node dials more slowly. One that
 /// takes longer than the wait stops counting, because its address may be dead. This paces the
 /// CPU time of handshakes and refuses nothing: further addresses are dialed as these end.
@@ -318,9 +315,7 @@ impl Discovery {
         if self.targets.len() >= TARGETS_MAX {
             return false;
         }
-        let dial_at = now + DIAL_JITTER.mul_f64(self.rng.f64());
-        let state = State::Waiting { dial_at };
-        let target = DialTarget { node: Some(node), state, ..DialTarget::new(now) };
+        let target = DialTarget { node: Some(node), ..DialTarget::new(now) };
         self.targets.insert(address, target);
         debug_assert!(self.targets.len() <= TARGETS_MAX, "only seeds exceed the limit");
         true

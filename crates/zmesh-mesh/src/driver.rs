@@ -155,6 +155,7 @@ impl Driver {
         }
         for report in self.reports.drain(..) {
             state.core.handle_report(now, report);
+            self.shared.moved();
         }
         // Timers come after the messages, or a pause of this process would make the peers ghosts.
         if state.core.poll_timeout().is_some_and(|due| due <= now) {

@@ -287,6 +287,21 @@ impl Mesh {
         self.handle.shared.peers_revision.load(std::sync::atomic::Ordering::Acquire)
     }
 
+    /// Waits until the [revision](Self::peers_revision) is another than `known`.
+    #[internal]
+    pub(crate) async fn peers_changed(&self, known: u64) {
+        let changed = self.handle.shared.peers_changed.notified();
+        if self.peers_revision() == known {
+            changed.await;
+        }
+    }
+
+    /// Completes when a send queue may have gained capacity since this call.
+    #[internal]
+    pub(crate) fn queues_moved(&self) -> impl Future<Output = ()> {
+        self.handle.shared.next_move()
+    }
+
     /// Calls `see` for each peer and its labels, in the order of their ids, and returns the
     /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
     #[internal]

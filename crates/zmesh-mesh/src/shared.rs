@@ -72,6 +72,7 @@ pub(crate) struct Shared {
     /// of its peers, and whether the policy limits this node itself.
     pub(crate) holds_replies: AtomicBool,
     pub(crate) peers_revision: AtomicU64,
+    pub(crate) peers_changed: Notify,
     pub(crate) is_restricted: AtomicBool,
     /// See [`Mesh::begin_batch`](crate::mesh::Mesh::begin_batch).
     has_batch: AtomicBool,
@@ -137,6 +138,7 @@ impl Shared {
             refuses: AtomicBool::new(false),
             holds_replies: AtomicBool::new(false),
             peers_revision: AtomicU64::new(0),
+            peers_changed: Notify::new(),
             is_restricted: AtomicBool::new(false),
             has_batch: AtomicBool::new(false),
             moved: Notify::new(),
@@ -169,10 +171,7 @@ impl Shared {
         mut call: impl FnMut(&mut Core<Ticket>, Time) -> Option<R>,
     ) -> R {
         loop {
-            let _waits = WaiterGuard::new(&self.waits);
-            let mut moved = std::pin::pin!(self.moved.notified());
-            // Register before the call, so that no notification is missed.
-            moved.as_mut().enable();
+            let moved = self.next_move();
             if let Some(result) = self.with(&mut call) {
                 return result;
             }
@@ -180,7 +179,29 @@ impl Shared {
         }
     }
 
-    /// Signals that messages have left a queue, or that a queue was removed.
+    /// Waits while `until` returns a time, which is when its answer may change without an event.
+    pub(crate) async fn wait_while(&self, until: impl Fn(&Core<Ticket>, Time) -> Option<Time>) {
+        loop {
+            let moved = self.next_move();
+            let Some(until) = self.with(|core, now| until(core, now).filter(|it| now < *it)) else {
+                return;
+            };
+            drop(tokio::time::timeout_at(self.clock.instant(until), moved).await);
+        }
+    }
+
+    /// Completes at the first [`moved`](Self::moved) after this call, also if that precedes its
+    /// first poll.
+    pub(crate) fn next_move(&self) -> impl Future<Output = ()> {
+        let waits = WaiterGuard::new(&self.waits);
+        let moved = self.moved.notified();
+        async move {
+            moved.await;
+            drop(waits);
+        }
+    }
+
+    /// Signals that messages have left a queue, or that the links have changed.
     pub(crate) fn moved(&self) {
         if self.waits.load(Ordering::SeqCst) > 0 {
             self.moved.notify_waiters();
@@ -311,6 +332,8 @@ impl Shared {
         if revision != self.peers_revision.load(Ordering::Relaxed) {
             self.is_restricted.store(core.own_rights().is_restricted(), Ordering::Relaxed);
             self.peers_revision.store(revision, Ordering::Release);
+            self.peers_changed.notify_waiters();
+            self.moved();
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
@@ -87,18 +88,22 @@ impl JobHandle {
 
     #[erased]
     async fn own_result(&self, wait: Duration) -> Result<Bytes, Error> {
+        let is_absent = Notify::new();
         let watched = async {
-            let result = self.stored().await?;
+            let result = self.stored(&is_absent).await?;
             if !is_empty_result(&result) {
                 return Ok(result);
             }
-            self.outcome(Duration::ZERO, wait).await
+            self.outcome(wait).await
         };
         let polled = async {
             if wait > CHECKS.first {
-                return timeout(wait, self.outcome(CHECKS.first, wait))
-                    .await
-                    .map_err(|_| Error::Timeout(wait))?;
+                let outcome = async {
+                    // The log is not asked about a job whose result is there already.
+                    drop(timeout(CHECKS.first, is_absent.notified()).await);
+                    self.outcome(wait).await
+                };
+                return timeout(wait, outcome).await.map_err(|_| Error::Timeout(wait))?;
             }
             // A short wait would end before the cluster has answered.
             sleep(wait).await;
@@ -114,16 +119,20 @@ impl JobHandle {
         }
     }
 
-    /// Waits until the store has the result.
-    async fn stored(&self) -> Result<Bytes, Error> {
+    /// Waits until the store has the result, and notifies `is_absent` if it has to.
+    async fn stored(&self, is_absent: &Notify) -> Result<Bytes, Error> {
         let kv = &self.jobs.kv;
-        let Some(key) = self.key() else { return std::future::pending().await };
+        let Some(key) = self.key() else {
+            is_absent.notify_one();
+            return std::future::pending().await;
+        };
         let range = KeyRange::key(key);
         loop {
             let found = async {
                 let mut page = kv.list(range.clone()).await?;
                 match page.entries.pop() {
                     None => {
+                        is_absent.notify_one();
                         Ok(kv.watch(range.clone()).after(page.revision).await?.next().await?.entry)
                     }
                     entry => Ok::<_, Error>(entry),
@@ -140,11 +149,8 @@ impl JobHandle {
         }
     }
 
-    /// Waits for the outcome in the log, beginning `after` a time in which most results arrive.
-    async fn outcome(&self, after: Duration, wait: Duration) -> Result<Bytes, Error> {
-        if !after.is_zero() {
-            sleep(after).await;
-        }
+    /// Waits for the outcome in the log.
+    async fn outcome(&self, wait: Duration) -> Result<Bytes, Error> {
         for check in 1..u32::MAX {
             let waited = match self.check().await {
                 Ok(JobOutlook::Result(result)) => return Ok(result),

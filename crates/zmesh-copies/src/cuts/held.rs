@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
+use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
 use zmesh_client::cut_clients::{CutSource, cut_clients};
@@ -32,7 +33,7 @@ const TAKE_TIMEOUT: Duration = Duration::from_secs(20);
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many times a lagging member is asked whether it has reached the cut.
 const ASKS_MAX: u32 = 10;
-const ASK_INTERVAL: Duration = Duration::from_millis(50);
+const ASKS: ExponentialBackoff = ExponentialBackoff::from_millis(1, 200);
 /// The interval of the requests that keep a session from being idle.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -178,12 +179,12 @@ impl CutSource for CutHolders {
 /// Opens a session for a cut that another member has taken. `member` expects the cut, but may not
 /// have applied it yet.
 async fn join(node: &Mesh, member: &NodeId, cut: u64) -> Option<(NodeId, u64)> {
-    for _ in 0..ASKS_MAX {
+    for asked in 0..ASKS_MAX {
         let request = CopyRequest::Hold { cut: Some(cut), wants_digests: false };
         match open(node, member, request, BRIEF_TIMEOUT).await {
             Ok(info) => return Some((member.clone(), info.session)),
             Err(error) if error.code == ErrorCode::NotFound => {
-                tokio::time::sleep(ASK_INTERVAL).await
+                tokio::time::sleep(ASKS.without_jitter(asked)).await;
             }
             Err(_) => break,
         }

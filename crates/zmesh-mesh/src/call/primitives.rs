@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use zmesh_base::{NodeId, Time, internals};
 
 use crate::call::served::{Addressee, ServerUpdate};
+use crate::core::Core;
 use crate::error::RequestError;
 use crate::handler::Middleware;
 use crate::mesh::Mesh;
@@ -14,10 +15,8 @@ use crate::message::CALL_SUBJECT;
 use crate::message::body::MessageBody;
 use crate::shared::{InFlight, Ticket};
 
-/// How long after its start a node's ports and publications wait for its links at most, and how
-/// often they check.
+/// How long after its start a node's ports and publications wait for its links at most.
 const LINKING_MAX: Duration = Duration::from_secs(3);
-const LINKING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[internals]
 impl Mesh {
@@ -53,24 +52,23 @@ impl Mesh {
         self.handle.shared.with(|core, now| core.linking_until(now))
     }
 
-    /// Whether the node has just started, and has not linked to any of its seeds yet.
+    /// Until when a node that has just started waits for a link to any of its seeds.
     #[internal]
-    pub(crate) fn awaits_first_link(&self, now: Time) -> bool {
+    pub(crate) fn awaits_first_link(&self, now: Time) -> Option<Time> {
         self.handle.shared.read(|core| {
             let is_unlinked = core.discovery.has_seeds() && core.peers().len() == 0;
-            is_unlinked && now < core.started() + LINKING_MAX && !core.is_stopped()
+            let until = core.started() + LINKING_MAX;
+            (is_unlinked && now < until && !core.is_stopped()).then_some(until)
         })
     }
 
     /// Waits for those links, but not beyond the first seconds of the node.
     #[internal]
     pub(crate) async fn linked(&self) {
-        let clock = self.clock();
-        let end = self.handle.shared.read(|core| core.started()) + LINKING_MAX;
-        while let Some(until) = self.linking_until().filter(|_| clock.now() < end) {
-            let until = until.min(end).min(clock.now() + LINKING_POLL_INTERVAL);
-            tokio::time::sleep_until(clock.instant(until)).await;
-        }
+        let until = |core: &Core<Ticket>, now| {
+            core.linking_until(now).map(|until| until.min(core.started() + LINKING_MAX))
+        };
+        self.handle.shared.wait_while(until).await;
     }
 
     #[internal]

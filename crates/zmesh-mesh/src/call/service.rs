@@ -33,8 +33,6 @@ use crate::message::distance::Reach;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the first calls of a node wait for more lists although they have found a server.
 const FIRST_LISTS_WAIT: Duration = Duration::from_millis(250);
-/// How often they check whether the node's first links are up.
-const LINKS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The call service of one node.
 pub(super) struct Service {
@@ -55,6 +53,8 @@ struct State {
     seen: Option<u64>,
     /// Set once this node follows the servers of others: until when calls await the first lists.
     first_lists_until: Option<Time>,
+    /// Whether a task waits for the first routes on behalf of those calls.
+    awaits_routes: bool,
     /// The revision of this node's own servers in the directory.
     own_revision: u64,
     has_task: bool,
@@ -114,6 +114,7 @@ impl Service {
             reachable: SmallMap::new(),
             seen: None,
             first_lists_until: None,
+            awaits_routes: false,
             own_revision: 0,
             has_task: false,
         };
@@ -147,7 +148,8 @@ impl Service {
         let mut state = self.following(node);
         if let Some(until) = state.first_lists_until.filter(|until| may_wait && now < *until) {
             if node.awaits_relay().is_some() {
-                return FoundServer::Later(until.min(now + LINKS_POLL_INTERVAL));
+                Self::notify_of_routes(node, &mut state);
+                return FoundServer::Later(until);
             }
             state.refresh(node, now);
             if state.directory.awaits_until(now).is_some() {
@@ -177,6 +179,20 @@ impl Service {
             }
             None => chosen.map_or(FoundServer::Nobody, FoundServer::Server),
         }
+    }
+
+    /// Wakes the calls that wait, once the node has learned its first routes.
+    fn notify_of_routes(node: &Mesh, state: &mut State) {
+        if std::mem::replace(&mut state.awaits_routes, true) {
+            return;
+        }
+        let own = node.bare();
+        node.spawn_task(async move {
+            own.routes_learned().await;
+            let service = Self::on(&own);
+            service.state.lock().awaits_routes = false;
+            service.changed.notify_waiters();
+        });
     }
 
     pub(super) fn is_served(&self, node: &Mesh, subject: &str, except: Option<&str>) -> bool {

@@ -95,6 +95,16 @@ impl Mesh {
         self.handle.shared.with(|core, now| core.awaits_relay(now))
     }
 
+    /// Waits while the node [awaits](Self::awaits_relay) routes.
+    #[internal]
+    pub(crate) async fn routes_learned(&self) {
+        let learned = self.handle.shared.wait_while(|core, now| {
+            let until = core.awaits_relay(now)?;
+            Some(core.isolation.listing_until(now).map_or(until, |listed| listed.min(until)))
+        });
+        learned.await;
+    }
+
     /// Whether this node needs relays although it listens.
     pub(crate) fn is_hidden_service(&self) -> bool {
         self.handle.shared.read(|core| core.is_hidden_service())
@@ -107,6 +117,7 @@ impl Mesh {
 
     pub(crate) fn set_routes_from(&self, neighbours: BTreeSet<NodeId>) {
         self.handle.shared.with(|core, _| core.set_routes_from(neighbours));
+        self.handle.shared.moved();
     }
 
     /// Calls `see` for each linked node, with the labels that a relay adds. Returns the

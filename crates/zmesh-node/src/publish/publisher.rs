@@ -96,6 +96,8 @@ pub(super) struct Publisher {
     /// When an outbox next needs attention, and when the next round of requests begins.
     due: Option<Time>,
     round_at: Option<Time>,
+    /// Whether a tick has found its link full since the last delivery.
+    pub(super) awaits_capacity: bool,
     /// Only the publisher's fields are set.
     pub(super) totals: Publications,
 }
@@ -603,8 +605,8 @@ impl Publisher {
     }
 }
 
-/// How often a waiting publisher checks whether a link has capacity again.
-const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// When the ticks that wait in an outbox are tried again, unless a link has capacity earlier.
+const REDELIVERY_DELAY: Duration = Duration::from_millis(5);
 
 impl RemoteSubscription {
     fn new(wanted: Wanted, is_allowed: bool) -> Self {

@@ -46,10 +46,6 @@ use crate::publish::wire::LOOKUP;
 
 /// How often a publisher checks for subscribers that are permanently gone.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// How often messages for clients check for a node's first copy of the policy.
-const POLICY_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How often messages and subscriptions check for the first routes of a relay.
-const ROUTES_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The pub/sub service of one node.
 pub(super) struct Service {
@@ -90,6 +86,8 @@ struct Publishing {
     askers: SmallSet<NodeId>,
     /// Since when messages wait for the policy.
     awaits_policy: Option<Time>,
+    /// Whether a task will wake the messages that wait for links, routes or the policy.
+    has_watcher: bool,
     has_task: bool,
     /// When that task's timer fires.
     wakes_at: Option<Time>,
@@ -126,6 +124,7 @@ impl Service {
                 is_announcing: false,
                 askers: SmallSet::default(),
                 awaits_policy: None,
+                has_watcher: false,
                 has_task: false,
                 wakes_at: None,
             }),
@@ -310,10 +309,12 @@ impl Service {
     /// policy.
     fn check_ready(&self, node: &Mesh, now: Time, publishing: &mut Publishing) -> Result<(), Time> {
         // Checked before the links are read, which then include the first.
-        let is_early = !publishing.table.has_published() && node.awaits_first_link(now);
+        let is_first = !publishing.table.has_published();
+        let revision = is_first.then(|| node.peers_revision());
+        let unlinked = revision.and_then(|revision| Some((revision, node.awaits_first_link(now)?)));
         self.announce_locked(node, now, publishing);
-        if is_early {
-            return Err(now + ROUTES_POLL_INTERVAL);
+        if let Some((revision, until)) = unlinked {
+            return Err(publishing.wake_at(node, MeshChange::Peers(revision), until));
         }
         publishing.check_ready(node, now)
     }
@@ -453,6 +454,26 @@ impl Service {
     }
 }
 
+/// What a message waits for while its node starts.
+enum MeshChange {
+    /// Another revision of the peer table, which also changes with the policy.
+    Peers(u64),
+    Routes,
+}
+
+async fn watch(node: Mesh, change: MeshChange, until: Time) {
+    let changed = async {
+        match change {
+            MeshChange::Peers(known) => node.peers_changed(known).await,
+            MeshChange::Routes => node.routes_learned().await,
+        }
+    };
+    let service = Service::on(&node);
+    drop(tokio::time::timeout_at(service.clock.instant(until), changed).await);
+    service.publishing.lock().has_watcher = false;
+    service.changed.notify_waiters();
+}
+
 impl Publishing {
     fn check_ready(&mut self, node: &Mesh, now: Time) -> Result<(), Time> {
         while let Some(silent) = self.table.poll_lookup(now) {
@@ -463,21 +484,35 @@ impl Publishing {
         if self.is_announcing {
             return Err(self.table.next_lookup().unwrap_or(now + CONFIRM_TIMEOUT));
         }
-        let interests = || earliest(self.table.expects_until(now), self.table.next_lookup());
         let routes =
             self.links.awaits_relay.filter(|until| now < *until).and_then(|_| node.awaits_relay());
-        let until = routes.map(|_| now + ROUTES_POLL_INTERVAL).or_else(interests);
-        until.or_else(|| self.awaits_policy(now)).map_or(Ok(()), Err)
+        if let Some(until) = routes {
+            let until = self.wake_at(node, MeshChange::Routes, until);
+            return Err(self.table.next_lookup().map_or(until, |lookup| lookup.min(until)));
+        }
+        if let Some(until) = earliest(self.table.expects_until(now), self.table.next_lookup()) {
+            return Err(until);
+        }
+        let Some(until) = self.awaits_policy(now) else { return Ok(()) };
+        Err(self.wake_at(node, MeshChange::Peers(self.links.revision.unwrap_or(0)), until))
     }
 
-    /// When to check again, if a subscriber would miss a message only because the policy has not
+    /// Wakes the messages that wait at a change or at `until`, which it returns.
+    fn wake_at(&mut self, node: &Mesh, change: MeshChange, until: Time) -> Time {
+        if !std::mem::replace(&mut self.has_watcher, true) {
+            node.spawn_task(watch(node.bare(), change, until));
+        }
+        until
+    }
+
+    /// Until when to wait, if a subscriber would miss a message only because the policy has not
     /// arrived yet.
     fn awaits_policy(&mut self, now: Time) -> Option<Time> {
         if !self.links.own.is_pending() || !self.table.has_restricted_subscriber() {
             return None;
         }
         let since = *self.awaits_policy.get_or_insert(now);
-        (now < since + POLICY_WAIT).then(|| now + POLICY_POLL_INTERVAL)
+        Some(since + POLICY_WAIT).filter(|until| now < *until)
     }
 }
 

@@ -20,9 +20,6 @@ use crate::kv::{
     Error, EventQuery, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
 };
 
-/// The delay between a response and the next query, which batches changes. The first change after
-/// an idle period is delivered immediately.
-const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The delay after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -97,9 +94,8 @@ impl WatchFeed {
             let whole = events.partition_point(|event| event.revision < from.revision);
             let seen = Revision { number: from.revision.saturating_sub(1), ..after };
             self.watchers.lock().feed(events.drain(..whole).as_slice(), seen, &self.replies);
-            if found.revision <= seen.number {
-                sleep(BATCH_DELAY).await;
-            }
+            // The watchers write first, so that many of them make the next page larger.
+            tokio::task::yield_now().await;
         }
     }
 }

@@ -171,6 +171,7 @@ impl Client {
     /// Returns the route to the replicas, waiting briefly while their cluster is undecided.
     pub(super) async fn route(&self, deadline: Time) -> Result<Arc<ClusterRoute>, ClientError> {
         loop {
+            let revision = self.node.peers_revision();
             let Undecided { error, until } = match self.current_route() {
                 Ok(route) => return Ok(route),
                 Err(undecided) => undecided,
@@ -180,7 +181,9 @@ impl Client {
             if now >= until {
                 return Err(error.or_shut_out(&self.node));
             }
-            tokio::time::sleep_until(self.clock.instant(until.min(now + BACKOFF.first))).await;
+            // Another request may decide the cluster without a change of the peers.
+            let until = self.clock.instant(until.min(now + BACKOFF.first));
+            drop(Box::pin(tokio::time::timeout_at(until, self.node.peers_changed(revision))).await);
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use zmesh_base::{Incarnation, NodeId, Time, earliest};
 
 use super::outbox::KeptTick;
-use super::{CAPACITY_POLL_INTERVAL, Publisher, SubscribedNode};
+use super::{Publisher, REDELIVERY_DELAY, SubscribedNode};
 use crate::publish::wire::{Acknowledgement, TickPosition};
 
 /// The time between two rounds, in which all nodes with unacknowledged ticks are asked.
@@ -204,6 +204,7 @@ impl Publisher {
         let is_round = self.round_at.take_if(|at| *at <= now).is_some();
         let mut ready = Vec::new();
         self.due = None;
+        self.awaits_capacity = false;
         for (node, peer) in self.peers.iter_mut().filter(|(_, it)| !it.outbox.is_settled()) {
             // Rounds also continue for an absent node, because only they notice its return.
             self.round_at.get_or_insert(now + ROUND_INTERVAL);
@@ -265,8 +266,10 @@ impl Publisher {
                         nodes.extend(peer.outbox.has_unsent().then_some(node));
                     }
                     SentTick::Gone => peer.disconnected = Some(now),
-                    // A link does not signal when it has capacity again, so poll.
-                    SentTick::Full => self.deliver_at(now + CAPACITY_POLL_INTERVAL),
+                    SentTick::Full => {
+                        self.awaits_capacity = true;
+                        self.deliver_at(now + REDELIVERY_DELAY);
+                    }
                 }
             }
         }

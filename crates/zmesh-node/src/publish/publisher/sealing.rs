@@ -15,7 +15,7 @@ use zmesh_mesh::wire::entry::{Entry, Validator};
 
 use super::batch::Batch;
 use super::pool::{SharedContent, TickContent};
-use super::{CAPACITY_POLL_INTERVAL, Key, Publisher};
+use super::{Key, Publisher, REDELIVERY_DELAY};
 use crate::publish::selection::Selection;
 use crate::publish::wire::{BURST, MESSAGE, Publication, SentCounts, TARGETS_MAX};
 
@@ -48,7 +48,7 @@ impl Publisher {
                 self.keep_singly(targets, &messages, takes_batches, &mut contents);
             }
             if is_holding {
-                self.deliver_at(now + CAPACITY_POLL_INTERVAL);
+                self.deliver_at(now + REDELIVERY_DELAY);
             } else {
                 ready.push(node.clone());
             }

@@ -35,11 +35,12 @@ impl Service {
         }
     }
 
-    /// Does the work that is due, and returns the next wake-up time.
-    fn deliver(self: &Arc<Self>, node: &Mesh) -> Option<Time> {
+    /// Does the work that is due, and returns the next wake-up time, and whether a link is full.
+    fn deliver(self: &Arc<Self>, node: &Mesh) -> (Option<Time>, bool) {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
-        if publishing.table.due().is_some_and(|due| due <= now) {
+        if publishing.table.awaits_capacity || publishing.table.due().is_some_and(|due| due <= now)
+        {
             self.refresh(node, now, &mut publishing);
             let Publishing { table, links, .. } = &mut *publishing;
             table.deliver(
@@ -50,7 +51,7 @@ impl Service {
             self.changed.notify_waiters();
         }
         publishing.wakes_at = publishing.table.due();
-        publishing.wakes_at
+        (publishing.wakes_at, publishing.table.awaits_capacity)
     }
 
     /// Sends ticks with the same content, and returns the result for each.
@@ -161,7 +162,20 @@ async fn run(node: Mesh) {
     let service = Service::of(&node);
     loop {
         let woken = service.deliverable.notified();
-        match service.deliver(&node) {
+        let moved = node.queues_moved();
+        let (until, is_full) = service.deliver(&node);
+        let moved = is_full.then_some(moved);
+        let woken = async {
+            match moved {
+                Some(moved) => tokio::select! {
+                    biased;
+                    () = woken => {}
+                    () = moved => {}
+                },
+                None => woken.await,
+            }
+        };
+        match until {
             Some(until) => drop(tokio::time::timeout_at(service.clock.instant(until), woken).await),
             None => woken.await,
         }

@@ -152,8 +152,8 @@ impl Service {
         timeout: Duration,
     ) -> Result<(), SubscribeError> {
         let Some(&id) = ids.iter().max() else { return Ok(()) };
-        while !timeout.is_zero() && node.awaits_relay().is_some() {
-            tokio::time::sleep(super::ROUTES_POLL_INTERVAL).await;
+        if !timeout.is_zero() {
+            node.routes_learned().await;
         }
         self.register(node, id, timeout).await;
         if node.is_stopped() {

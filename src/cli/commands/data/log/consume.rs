@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use zmesh::ErrorCode;
 use zmesh::config::Period;
 use zmesh::jobs::Jobs;
@@ -33,7 +33,7 @@ use crate::cli::process::interrupt;
 use crate::cli::process::signals::Signals;
 use crate::cli::{Connect, Context, period_above_zero};
 
-/// Interval between checks for remaining records.
+/// Interval between checks for the records that other consumers have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the records of killed commands are offered back to a cluster that does not answer.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,6 +117,7 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
         time_limit: args.time_limit,
         out,
         started: AtomicU64::new(0),
+        settled: watch::Sender::new(0),
         fatal,
     });
     // A prefetched record could be released and then overtaken, even with one job at a time.
@@ -150,16 +151,22 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
             handler.interrupted(args)
         }
         ended = worker.wait() => ended.map_err(failed),
-        () = empty(&group), if args.until_empty => Ok(()),
+        () = empty(&group, handler.settled.subscribe()), if args.until_empty => Ok(()),
     };
     drain(&worker, &mut signals, is_interrupted).await?;
     failures.try_recv().map_or(end, Err)
 }
 
 /// Waits until the consumer group has no records left.
-async fn empty(group: &Group) {
-    while !is_drained(group).await.unwrap_or(false) {
-        tokio::time::sleep(POLL_INTERVAL).await;
+async fn empty(group: &Group, mut settled: watch::Receiver<u64>) {
+    loop {
+        let before = *settled.borrow();
+        let left = match remaining(group).await {
+            Ok(0) => return,
+            left => left.unwrap_or(u64::MAX),
+        };
+        let finished = settled.wait_for(|count| count - before >= left);
+        drop(tokio::time::timeout(POLL_INTERVAL, finished).await);
     }
 }
 
@@ -189,11 +196,12 @@ async fn drain(
     }
 }
 
-/// Whether every record is done, is a dead letter, or waits behind one.
-async fn is_drained(group: &Group) -> Result<bool, GroupError> {
+/// The number of records that are not done, are no dead letters, and do not wait behind one.
+async fn remaining(group: &Group) -> Result<u64, GroupError> {
     let status = group.status().await?;
     let may_block = status.lag > 0 && status.dead > 0 && status.in_flight + status.delayed == 0;
-    Ok(status.lag == if may_block { group.policy_status().await?.blocked_records } else { 0 })
+    let blocked = if may_block { group.policy_status().await?.blocked_records } else { 0 };
+    Ok(status.lag.abs_diff(blocked))
 }
 
 fn interrupted_early() -> Failure {
@@ -217,6 +225,8 @@ struct RecordHandler {
     out: Output,
     /// The number of jobs that have started.
     started: AtomicU64,
+    /// The number of those that have ended.
+    settled: watch::Sender<u64>,
     /// Receives the first error that would affect every record.
     fatal: mpsc::Sender<Failure>,
 }
@@ -245,6 +255,7 @@ impl RecordHandler {
         if let Err(error) = settled {
             tracing::warn!(offset, %error, "not settled: the record may be redelivered");
         }
+        self.settled.send_modify(|count| *count += 1);
         Ok(())
     }
 
