@@ -61,6 +61,7 @@ mod tcp;
 mod tick_windows;
 mod tidy;
 mod transports;
+mod waits;
 mod whole_keys;
 mod wire;
 mod worker;

@@ -42,6 +42,7 @@ FEATURES = [
     Feature("lock", 1, 100, "locks"),
     Feature("document", 10, 10_000, "fields"),
     Feature("append", 10, 10_000, "records"),
+    Feature("append_beside", 5, 5_000, "tails"),
     Feature("read", 10, 10_000, "records"),
     Feature("consume", 10, 1_000, "records"),
     Feature("enqueue", 1, 100, "jobs"),

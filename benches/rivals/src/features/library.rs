@@ -60,7 +60,7 @@ impl Nodes {
     async fn run(&self, feature: &str, input: &mut Input<Kept>) -> Outcome<usize> {
         match feature {
             "call" | "stream" | "publish" => self.message(feature, input).await,
-            "append" | "read" | "consume" => {
+            "append" | "append_beside" | "read" | "consume" => {
                 self.log(feature, input, Log::new(&self.client).topic(&input.name)).await
             }
             "enqueue" | "enqueue_many" | "fan_out" => self.jobs(feature, input.size).await,
@@ -157,6 +157,13 @@ impl Nodes {
     async fn log(&self, feature: &str, input: &Input<Kept>, topic: Topic) -> Outcome<usize> {
         match feature {
             "read" => return Ok(topic.read(0, ReadLimits::default()).await?.records.len()),
+            "append_beside" => {
+                for number in (0..input.size).filter(|_| input.runs == 0) {
+                    let idle = Log::new(&self.client).topic(format!("idle-{number}"));
+                    tokio::spawn(async move { idle.tail(Start::First).next().await });
+                }
+                topic.append(Record::new(VALUE)).await?;
+            }
             "append" => {
                 let records = Vec::from_iter(input.words.iter().cloned().map(Record::new));
                 topic.append_batch(records).await?;

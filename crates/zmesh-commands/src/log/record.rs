@@ -349,6 +349,24 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn part_of_a_batch_has_the_wanted_records(
+            records in prop::collection::vec(some_record(), 1..8),
+            from in 8_u64..20,
+            count in 0_usize..10,
+        ) {
+            let batch = crate::log::Batch {
+                base: 10,
+                timestamp: 1,
+                count: records.len().try_into().unwrap(),
+                records: encode(&records).unwrap(),
+            };
+            let part = batch.part(from, count).unwrap();
+            let found = part.iter().flat_map(|it| (it.base..).zip(it.decode_with_headers().unwrap()));
+            let wanted = (10..).zip(records).filter(|(offset, _)| *offset >= from).take(count);
+            prop_assert_eq!(Vec::from_iter(found), Vec::from_iter(wanted));
+        }
+
         /// A batch round-trips, and a wrong count or truncation is rejected.
         #[test]
         fn batch_round_trips(records in prop::collection::vec(some_record(), 1..9)) {

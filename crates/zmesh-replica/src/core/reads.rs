@@ -387,13 +387,16 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
 
     /// Polls the blocking queries, if commands were applied since the last poll.
     pub(super) fn answer_pending(&mut self) {
-        if self.reads.polled_at == self.applier.index() {
+        let index = self.applier.index();
+        let has_applied = std::mem::replace(&mut self.reads.polled_at, index) != index;
+        let blocking = &mut self.reads.blocking;
+        if !has_applied && !blocking.has_unchecked() {
             return;
         }
-        self.reads.polled_at = self.applier.index();
-        let others = self.reads.blocking.take_others(|query| self.machine.may_answer(query));
+        let others = blocking.take_others(has_applied, |query| self.machine.may_answer(query));
+        self.has_more |= blocking.has_unchecked();
         self.poll_each(others, None);
-        if let Some(machine) = self.machine.watchable() {
+        if let Some(machine) = self.machine.watchable().filter(|_| has_applied) {
             let since = std::mem::replace(&mut self.reads.polled_revision, machine.last_revision());
             let watches = self.reads.blocking.take_watches(machine, since);
             self.poll_each(watches, Some(since));

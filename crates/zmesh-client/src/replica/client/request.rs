@@ -171,7 +171,6 @@ impl Client {
     /// Returns the route to the replicas, waiting briefly while their cluster is undecided.
     pub(super) async fn route(&self, deadline: Time) -> Result<Arc<ClusterRoute>, ClientError> {
         loop {
-            let revision = self.node.peers_revision();
             let Undecided { error, until } = match self.current_route() {
                 Ok(route) => return Ok(route),
                 Err(undecided) => undecided,
@@ -181,9 +180,7 @@ impl Client {
             if now >= until {
                 return Err(error.or_shut_out(&self.node));
             }
-            // Another request may decide the cluster without a change of the peers.
-            let until = self.clock.instant(until.min(now + BACKOFF.first));
-            drop(Box::pin(tokio::time::timeout_at(until, self.node.peers_changed(revision))).await);
+            tokio::time::sleep_until(self.clock.instant(until.min(now + BACKOFF.first))).await;
         }
     }
 
@@ -255,7 +252,7 @@ impl Client {
     }
 
     pub(super) async fn pause(&self, attempts: &mut RetryState, deadline: Time) {
-        self.budget(deadline).pause(attempts).await;
+        self.budget(deadline).pause(attempts, None).await;
     }
 }
 
@@ -282,13 +279,15 @@ impl TimeBudget<'_> {
         F: Future<Output = Result<T, ClientError>>,
     {
         loop {
+            let peers = self.node.peers_revision();
             let error = match ask(attempts.limit(self.left())).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
             let repeats = attempts.may_repeat(&error) && self.has_time();
             if repeats {
-                Box::pin(self.pause(attempts)).await;
+                let lacks_replica = matches!(error, ClientError::NoReplica);
+                Box::pin(self.pause(attempts, lacks_replica.then_some(peers))).await;
             }
             if self.node.is_stopped() {
                 let effect = if attempts.is_uncertain() { Effect::Unknown } else { Effect::None };
@@ -316,11 +315,17 @@ impl TimeBudget<'_> {
         self.left() > self.attempt_min()
     }
 
-    /// Sleeps with jitter, so that clients that failed together do not retry together.
-    async fn pause(self, attempts: &mut RetryState) {
+    /// Sleeps with jitter, so that clients that failed together do not retry together. If the
+    /// `peers` of a revision had no replica, the pause ends when they change.
+    async fn pause(self, attempts: &mut RetryState, peers: Option<u64>) {
         let spare = self.left().saturating_sub(self.attempt_min()).max(self.attempt_min() / 4);
         let pause = attempts.pause(fastrand::f64(), spare);
-        let _elapsed = tokio::time::timeout(pause, self.node.stopped()).await;
+        tokio::select! {
+            biased;
+            () = self.node.stopped() => {}
+            () = self.node.peers_changed(peers.unwrap_or(0)), if peers.is_some() => {}
+            () = tokio::time::sleep(pause) => {}
+        }
     }
 }
 

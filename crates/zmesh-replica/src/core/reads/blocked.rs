@@ -1,9 +1,10 @@
 //! The blocking queries that wait for their condition.
 //!
 //! Pure. Invariant: each watch is in all three indexes, so that neither a write nor a deadline
-//! looks at the watches that it does not concern.
+//! looks at the watches that it does not concern. The other queries take turns to be checked, so
+//! that a write does not wait for all of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -12,10 +13,17 @@ use super::super::operation::OpenOperation;
 use crate::machine::{Watch, Watchable};
 use crate::time::Time;
 
+/// How many of the older queries that are no watches one turn checks.
+const CHECKS_PER_TURN: usize = 64;
+
 /// The waiting queries. Watches are numbered in the order of their arrival.
 pub(super) struct Blocked<T> {
-    /// The queries that are no watches.
-    others: Vec<OpenOperation<T>>,
+    /// The queries that are no watches, in the order in which they are checked.
+    others: VecDeque<OpenOperation<T>>,
+    /// How many of the first of them may have missed a command.
+    unchecked: usize,
+    /// Those that have arrived since the last check. Active readers are among them.
+    newest: Vec<OpenOperation<T>>,
     watches: BTreeMap<u64, (Watch, OpenOperation<T>)>,
     by_prefix: BTreeMap<Bytes, BTreeSet<u64>>,
     by_start: BTreeSet<(u64, u64)>,
@@ -26,7 +34,9 @@ pub(super) struct Blocked<T> {
 impl<T> Blocked<T> {
     pub(super) const fn new() -> Self {
         Self {
-            others: Vec::new(),
+            others: VecDeque::new(),
+            unchecked: 0,
+            newest: Vec::new(),
             watches: BTreeMap::new(),
             by_prefix: BTreeMap::new(),
             by_start: BTreeSet::new(),
@@ -37,7 +47,7 @@ impl<T> Blocked<T> {
 
     pub(super) fn push(&mut self, query: OpenOperation<T>, machine: Option<&dyn Watchable>) {
         let Some(watch) = machine.and_then(|it| it.watch_of(&query.bytes)) else {
-            return self.others.push(query);
+            return self.newest.push(query);
         };
         self.last_number += 1;
         let number = self.last_number;
@@ -52,29 +62,50 @@ impl<T> Blocked<T> {
     /// Queries among which is the one with the earliest deadline.
     pub(super) fn earliest(&self) -> impl Iterator<Item = &OpenOperation<T>> {
         let watch = self.by_deadline.first().map(|(_, number)| &self.watches[number].1);
-        self.others.iter().chain(watch)
+        self.others.iter().chain(&self.newest).chain(watch)
     }
 
     pub(super) fn take_all(&mut self) -> Vec<OpenOperation<T>> {
-        let Self { mut others, watches, .. } = std::mem::replace(self, Self::new());
-        others.extend(watches.into_values().map(|(_, query)| query));
-        others
+        let Self { others, newest, watches, .. } = std::mem::replace(self, Self::new());
+        others.into_iter().chain(newest).chain(watches.into_values().map(|(_, it)| it)).collect()
     }
 
     pub(super) fn take_expired(&mut self, now: Time) -> Vec<OpenOperation<T>> {
-        let mut expired = Vec::from_iter(self.others.extract_if(.., |it| it.deadline <= now));
+        let mut others = Vec::from(std::mem::take(&mut self.others));
+        let mut expired = Vec::from_iter(others.extract_if(.., |it| it.deadline <= now));
+        self.unchecked = self.unchecked.min(others.len());
+        self.others = others.into();
+        expired.extend(self.newest.extract_if(.., |it| it.deadline <= now));
         while let Some(&(_, number)) = self.by_deadline.first().filter(|(due, _)| *due <= now) {
             expired.push(self.remove(number));
         }
         expired
     }
 
-    /// Takes those of the queries that are no watches which `may_answer` selects.
+    /// Checks the newest queries that are no watches, and some of the older ones. Takes those that
+    /// `may_answer` selects. `has_applied` says whether commands were applied since the last call.
     pub(super) fn take_others(
         &mut self,
+        has_applied: bool,
         may_answer: impl Fn(&Bytes) -> bool,
     ) -> Vec<OpenOperation<T>> {
-        self.others.extract_if(.., |it| may_answer(&it.bytes)).collect()
+        let mut newest = Vec::new();
+        if has_applied {
+            self.unchecked = self.others.len();
+            newest = std::mem::take(&mut self.newest);
+        }
+        let count = self.unchecked.min(CHECKS_PER_TURN);
+        self.unchecked -= count;
+        let mut due = Vec::new();
+        for query in Vec::from_iter(self.others.drain(..count).chain(newest)) {
+            if may_answer(&query.bytes) { due.push(query) } else { self.others.push_back(query) }
+        }
+        due
+    }
+
+    /// Whether [`take_others`](Self::take_others) has queries left to check.
+    pub(super) fn has_unchecked(&self) -> bool {
+        self.unchecked > 0
     }
 
     /// Takes the watches that may have a response because of the changes after the revision `since`.
@@ -131,6 +162,7 @@ impl<T> Blocked<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::time::Duration;
 
     use proptest::prelude::*;
@@ -174,6 +206,40 @@ mod tests {
     }
 
     proptest! {
+        /// Each step adds queries, and makes those below a rising bound answerable.
+        #[test]
+        fn each_turn_checks_few_queries_and_none_is_missed(
+            steps in prop::collection::vec((0_usize..200, 0_usize..3), 1..20),
+        ) {
+            let mut blocked = Blocked::new();
+            let mut waiting = BTreeMap::new();
+            let mut number = 0;
+            for (bound, &(arrivals, turns)) in (1_u8..).zip(&steps) {
+                for _ in 0..arrivals {
+                    number += 1;
+                    let ready_at = bound + u8::try_from(number % 7).unwrap();
+                    blocked.push(OpenOperation::new(vec![ready_at].into(), Time::ZERO, number), None);
+                    waiting.insert(number, ready_at);
+                }
+                let is_last = usize::from(bound) == steps.len();
+                let mut turn = 0;
+                while turn == 0 || blocked.has_unchecked() && (is_last || turn < turns) {
+                    let checks = Cell::new(0);
+                    let due = blocked.take_others(turn == 0, |query| {
+                        checks.set(checks.get() + 1);
+                        query[0] <= bound
+                    });
+                    prop_assert!(checks.get() <= arrivals + CHECKS_PER_TURN);
+                    for ticket in tickets(due) {
+                        prop_assert!(waiting.remove(&ticket).is_some_and(|it| it <= bound));
+                    }
+                    turn += 1;
+                }
+            }
+            prop_assert!(waiting.values().all(|ready_at| usize::from(*ready_at) > steps.len()));
+            prop_assert_eq!(tickets(blocked.take_all()), BTreeSet::from_iter(waiting.into_keys()));
+        }
+
         #[test]
         fn indexes_select_what_a_scan_selects(
             watches in prop::collection::vec((0_u8..20, key(), 0_u64..20), 0..40),

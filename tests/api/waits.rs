@@ -1,0 +1,153 @@
+//! No operation waits for a timer.
+//!
+//! The clock is paused, and neither the network nor the disks take any time. So the clock advances
+//! only while every task waits for a timer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+use zmesh::document::Documents;
+use zmesh::host::Host;
+use zmesh::jobs::{self, Jobs};
+use zmesh::kv::{KeyRange, Kv};
+use zmesh::log::groups::{GroupOptions, JobError};
+use zmesh::log::{Log, Record, Start};
+use zmesh::replica::ReplicaSettings;
+use zmesh::transport::memory::Network;
+use zmesh::{Address, Builder, HandlerError, Node, NodeId};
+use zmesh_server::internals::*;
+use zmesh_storage::wal::MemoryDisk;
+use zmesh_testkit::waiting::DEADLINE;
+use zmesh_transport::transport::Options;
+
+const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+
+/// Three members, and the operations that have waited.
+struct Mesh {
+    network: Network,
+    members: Vec<(Node, Host)>,
+    waits: Vec<(&'static str, Duration)>,
+}
+
+fn address(name: &str) -> Address {
+    Address::tcp(name, 7_000)
+}
+
+impl Mesh {
+    async fn start() -> Self {
+        let mut mesh = Self { network: Network::new(1), members: Vec::new(), waits: Vec::new() };
+        let ids = MEMBERS.map(|name| NodeId::new(name).unwrap());
+        let mut settings = ReplicaSettings::new("/data", ids.to_vec());
+        settings.wal.segment_bytes = 8 << 20;
+        settings.wal.reserve_bytes = 0;
+        for name in MEMBERS {
+            let member = mesh.node(name).bind(address(name)).start().unwrap();
+            let host = Host::start_on(Arc::new(MemoryDisk::new()), &member, &settings, 2).unwrap();
+            mesh.members.push((member, host));
+        }
+        sleep(Duration::from_secs(10)).await;
+        mesh
+    }
+
+    fn node(&self, name: &str) -> Builder {
+        let transport = self.network.transport(Options::default());
+        Node::builder(name).transport(transport).connect(address(MEMBERS[0]))
+    }
+
+    fn client(&self, name: &str) -> Node {
+        self.node(name).start().unwrap()
+    }
+
+    async fn time<T>(&mut self, name: &'static str, operation: impl IntoFuture<Output = T>) -> T {
+        let began = Instant::now();
+        let result = operation.await;
+        self.waits.extend(Some((name, began.elapsed())).filter(|(_, took)| !took.is_zero()));
+        result
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_messages_of_new_nodes_wait_for_no_timer() {
+    let mut mesh = Mesh::start().await;
+    let old = mesh.client("old");
+    let server = mesh.node("server").bind(address("server")).start().unwrap();
+    server.serve("echo", async |_, text: String| Ok::<_, HandlerError>(text)).unwrap();
+    let mut direct = mesh.time("subscribe", server.subscribe("news")).await.unwrap();
+    let hidden = mesh.client("hidden");
+    let mut relayed = mesh.time("subscribe by a relay", hidden.subscribe("news")).await.unwrap();
+
+    for caller in [old, mesh.client("caller")] {
+        assert_eq!(mesh.time("call", caller.call::<_, String>("echo", "a")).await.unwrap(), "a");
+    }
+    let publisher = mesh.client("publisher");
+    assert_eq!(mesh.time("publish", publisher.publish("news", "a")).await.unwrap(), 2);
+    mesh.time("receive", direct.next()).await.unwrap().unwrap();
+    mesh.time("receive by a relay", relayed.next()).await.unwrap().unwrap();
+    assert!(mesh.time("flush", publisher.flush(DEADLINE)).await.is_empty());
+    assert_eq!(mesh.waits, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn operations_on_keys_wait_for_no_timer() {
+    let mut mesh = Mesh::start().await;
+    let client = mesh.client("client");
+    let kv = Kv::new(&client);
+    mesh.time("first set", kv.set("a", "1")).await.unwrap();
+    let reader = Kv::new(&mesh.client("reader"));
+    mesh.time("first get", reader.get("a")).await.unwrap().unwrap();
+    let mut watch = mesh.time("watch", reader.watch(KeyRange::prefix("a"))).await.unwrap();
+    mesh.time("set with a TTL", kv.set("a", "2").ttl(DEADLINE)).await.unwrap();
+    mesh.time("change", watch.next()).await.unwrap();
+    mesh.time("list", kv.list(KeyRange::all())).await.unwrap();
+
+    let held = mesh.time("lock", kv.lock("lock", DEADLINE)).await.unwrap();
+    let handover = async { tokio::join!(reader.lock("lock", DEADLINE), held.release()) };
+    mesh.time("handover", handover).await.0.unwrap();
+
+    let document = mesh.time("open", Documents::new(&client).open("plan")).await.unwrap();
+    mesh.time("document", document.set(&json!({ "a": 1 }))).await.unwrap();
+    assert_eq!(mesh.waits, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn operations_on_topics_wait_for_no_timer() {
+    let mut mesh = Mesh::start().await;
+    let client = mesh.client("client");
+    let topic = Log::new(&client).topic("orders");
+    mesh.time("first append", topic.append(Record::new("a"))).await.unwrap();
+    mesh.time("tail", topic.tail(Start::First).next()).await.unwrap();
+    let group = topic.group("packers");
+    mesh.time("create", group.create(Start::First, GroupOptions::default())).await.unwrap();
+    let mut consumer = mesh.time("join", group.consumer("one").join()).await.unwrap();
+    let delivery = mesh.time("deliver", consumer.next()).await.unwrap();
+    mesh.time("nack", delivery.nack(Duration::ZERO)).await.unwrap();
+    let delivery = mesh.time("deliver again", consumer.next()).await.unwrap();
+    mesh.time("ack", delivery.ack()).await.unwrap();
+    mesh.time("leave", consumer.leave()).await.unwrap();
+    assert_eq!(mesh.waits, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_wait_for_no_timer() {
+    let mut mesh = Mesh::start().await;
+    let worker = mesh.client("worker");
+    let halve = async |_, number: u32| match number % 2 {
+        0 => Ok(number / 2),
+        _ => Err(JobError::from("odd")),
+    };
+    let work = Jobs::queue(&worker, "halves").work(halve).tries(1);
+    let _worker = mesh.time("start", work.start()).await.unwrap();
+
+    let client = mesh.client("client");
+    let halves = Jobs::queue(&client, "halves");
+    let result = async |job: Result<jobs::JobHandle, _>| job?.result::<u32>(DEADLINE).await;
+    let plain = async { result(halves.enqueue(&2).await).await };
+    assert_eq!(mesh.time("result", plain).await.unwrap(), 1);
+    let failing = async { result(halves.enqueue(&1).await).await };
+    assert!(matches!(mesh.time("failure", failing).await, Err(jobs::Error::Failed(_))));
+    let unique = async { result(halves.enqueue(&4).id("four").await).await };
+    assert_eq!(mesh.time("result by id", unique).await.unwrap(), 2);
+    assert_eq!(mesh.waits, []);
+}
