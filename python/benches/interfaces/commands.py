@@ -54,7 +54,7 @@ class Commands(Native):
             for values in chunks(given.values, MESSAGES_AHEAD):
                 for value in values:
                     node.publish(given.name, value)
-                expect([it.split()[-1] for it in islice(lines, len(values))], values)
+                expect([it.split()[-1].strip(b'"') for it in islice(lines, len(values))], values)
 
         return run
 
