@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 
@@ -24,11 +25,29 @@ def test_records_keep_their_offsets(node: zmesh.Node) -> None:
     ]
     assert abs(records[0].timestamp - time.time()) < 60
     assert [record.offset for record in log.read("r", 2)] == [2] and log.read("r", 9) == []
+    assert log.read("r", limit=0) == []
     with pytest.raises(zmesh.Conflict) as caught:
         log.append("r", "late", expect=1)
     assert caught.value.detail == 3 and log.append("r", "three", expect=3) == 3
     with pytest.raises(zmesh.Error, match="1 to 65536 records"):
         log.append_batch("r", [])
+
+
+def test_iteration_over_ready_records_lets_other_tasks_run(cluster: Cluster) -> None:
+    """Otherwise, no timeout would fire while a source stays ahead of its reader."""
+
+    async def main() -> None:
+        async with zmesh.aio.Node(connect=cluster.addresses) as node:
+            await node.log.append_batch("ready", ["a"] * 100)
+            turns = asyncio.Event()
+            async for record in node.log.tail("ready"):
+                if turns.is_set() or record.offset == 99:
+                    break
+                asyncio.get_running_loop().call_soon(turns.set)
+                time.sleep(0.001)
+            assert turns.is_set()
+
+    asyncio.run(main())
 
 
 def test_topics_follow_their_retention_options(node: zmesh.Node) -> None:

@@ -151,3 +151,16 @@ async fn jobs_wait_for_no_timer() {
     assert_eq!(mesh.time("result by id", unique).await.unwrap(), 2);
     assert_eq!(mesh.waits, []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_result_ends_when_its_queue_is_deleted() {
+    let mesh = Mesh::start().await;
+    let node = mesh.client("client");
+    let job = Jobs::queue(&node, "halves").enqueue(&2).await.unwrap();
+    let delete = async {
+        sleep(Duration::from_secs(1)).await;
+        Log::new(&node).topic("halves").delete().await.unwrap();
+    };
+    let (result, ()) = tokio::join!(job.result::<u32>(Duration::from_secs(60)), delete);
+    assert!(matches!(result, Err(jobs::Error::NoResult)), "{result:?}");
+}

@@ -112,7 +112,8 @@ class Log(SubjectLog):
         >>> [record.text for record in await log.read("jobs", 1)]
         ['two', 'three']
         """
-        return await self._runtime.wait(self._native.read(topic, offset, limit, timeout))
+        records = await self._runtime.wait(self._native.read(topic, offset, limit, timeout))
+        return records if limit != 0 else []  # The library reads at least one.
 
     def tail(
         self,

@@ -16,6 +16,7 @@ import itertools
 import os
 import re
 import threading
+import time
 import weakref
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Callable, Protocol, TypeVar
@@ -146,6 +147,22 @@ class Loop:
     async def isolate(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Runs it in a task of its own."""
         await asyncio.wait([asyncio.ensure_future(coroutine)])
+
+
+class Turns:
+    """Lets other tasks, timeouts and cancellations run during an iteration whose items keep being ready."""
+
+    _LENGTH = 0.005
+
+    def __init__(self) -> None:
+        self._ends_at = 0.0
+
+    def is_over(self, runtime: Runtime) -> bool:
+        """Whether the iteration has to suspend now. If so, its next turn begins."""
+        if not runtime.is_async or (now := time.monotonic()) < self._ends_at:
+            return False
+        self._ends_at = now + self._LENGTH
+        return True
 
 
 class _Waiters:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
@@ -15,6 +16,7 @@ from ._idempotency import IdempotencyKey, once
 from ._job_values import NewJobs
 from ._locks import Lease, Lock
 from ._native import encoded
+from ._runtime import Runtime, Turns
 from ._stream import Stream
 from ._time import Duration, seconds
 from ._tracing import traced
@@ -22,7 +24,6 @@ from .errors import _error_of
 
 if TYPE_CHECKING:
     from ._native import Store as NativeStore
-    from ._runtime import Runtime
 
 _Key = TypeVar("_Key", bound=Text)
 
@@ -499,13 +500,15 @@ class _Listing:
     """The entries of a listing. Unlike a generator, it survives the cancellation of a step."""
 
     def __init__(self, runtime: Runtime, pages: _native.Pages) -> None:
-        self._runtime, self._pages = runtime, pages
+        self._runtime, self._pages, self._turns = runtime, pages, Turns()
         self._ready: deque[Entry] = deque()
 
     def __aiter__(self) -> _Listing:
         return self
 
     async def __anext__(self) -> Entry:
+        if self._turns.is_over(self._runtime):
+            await asyncio.sleep(0)
         while not self._ready:
             page = await self._runtime.wait(self._pages.next())
             if page is None:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from ._runtime import Runtime, Turns
 from ._time import Duration
 
 if TYPE_CHECKING:
     from ._native import Job, Source
-    from ._runtime import Runtime
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -24,7 +25,7 @@ class Stream(Generic[T]):
     _runtime: Runtime
 
     def __init__(self, timeout: Duration | None) -> None:
-        self._timeout = timeout
+        self._timeout, self._turns = timeout, Turns()
         self._source: Source[Any] | None = None
 
     def __aiter__(self: S) -> S:
@@ -32,6 +33,8 @@ class Stream(Generic[T]):
 
     async def __anext__(self) -> T:
         source = self._source or await self._begin()
+        if self._turns.is_over(self._runtime):
+            await asyncio.sleep(0)
         row = self._ready() or await self._runtime.wait(source.next(self._timeout, streaming.get()))
         if row is None:
             raise StopAsyncIteration

@@ -486,6 +486,18 @@ fn records_of_a_compacted_topic_are_counted() {
 
 /// A record is acknowledged only if the command succeeds.
 #[test]
+fn consumer_that_ends_says_which_records_wait_behind_dead_letters() {
+    let served = serve();
+    assert_eq!(served.run(&["log", "append", "jobs", "burn", "dry", "fold", "--key", "k"]).exit, 0);
+    let create =
+        ["log", "groups", "create", "jobs", "workers", "--tries-max=1", "--ordered-by-key"];
+    assert_eq!(served.run(&create).exit, 0);
+    let mut consume = served.command(&["log", "consume", "jobs", "workers", "--until-empty"]);
+    let run = super::finish(consume.args(["--", "false"]));
+    assert!(run.exit == 0 && run.stderr.contains("behind dead letters records=2"), "{run:?}");
+}
+
+#[test]
 fn consumer_group_runs_a_command_for_each_record() {
     let served = serve();
     let jobs = ["log", "append", "jobs", "wash", "burn", "dry", "--key", "k", "--header", "a: b"];

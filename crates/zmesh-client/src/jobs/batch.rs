@@ -258,7 +258,7 @@ impl OpenJob {
     /// The log has failed.
     pub async fn until_over(self, wait: Duration) -> Result<(), Error> {
         let over = self.jobs.until_over(self.query, wait);
-        tokio::time::timeout(wait, over).await.unwrap_or(Ok(()))
+        tokio::time::timeout(wait, over).await.unwrap_or(Ok(false)).map(drop)
     }
 }
 

@@ -38,19 +38,16 @@ enum JobOutlook {
 }
 
 impl Jobs {
-    /// Waits until a job is over.
+    /// Waits for a limited time, and returns whether a job is over. A job whose queue is deleted
+    /// never is, so the caller has to look for it again.
     #[erased]
-    pub(super) async fn until_over(&self, query: AwaitJob, wait: Duration) -> Result<(), Error> {
+    pub(super) async fn until_over(&self, query: AwaitJob, wait: Duration) -> Result<bool, Error> {
         let topic = &self.topic;
         let client = topic.client().await?.into_owned();
         let client = client.with_timeout(wait.min(AWAIT_MAX).max(topic.log().timeout));
         let query = query.request().map_err(log::Error::from)?;
-        loop {
-            let answer = client.wait(query.clone()).await.map_err(log::Error::from)?;
-            if request::decode(answer, AwaitJob::response)? {
-                return Ok(());
-            }
-        }
+        let answer = client.wait(query).await.map_err(log::Error::from)?;
+        Ok(request::decode(answer, AwaitJob::response)?)
     }
 }
 
@@ -151,21 +148,25 @@ impl JobHandle {
 
     /// Waits for the outcome in the log.
     async fn outcome(&self, wait: Duration) -> Result<Bytes, Error> {
-        for check in 1..u32::MAX {
+        let mut repeats = 0_u32;
+        loop {
             let waited = match self.check().await {
                 Ok(JobOutlook::Result(result)) => return Ok(result),
                 Ok(JobOutlook::Unfinished(Some(query))) => self.jobs.until_over(query, wait).await,
-                Ok(JobOutlook::Unfinished(None)) => Ok(()),
+                Ok(JobOutlook::Unfinished(None)) => Ok(true),
                 Err(error) => Err(error),
             };
             match waited {
                 Err(error) if !error.is_retryable() => return Err(error),
+                Ok(false) => repeats = 0,
+                Ok(true) if repeats == 0 => repeats = 1,
                 // The replica that has answered may lag behind a requeue.
-                Ok(()) if check == 1 => {}
-                Ok(()) | Err(_) => sleep(CHECKS.delay(check, 0.0)).await,
+                Ok(true) | Err(_) => {
+                    repeats = repeats.saturating_add(1);
+                    sleep(CHECKS.delay(repeats, 0.0)).await;
+                }
             }
         }
-        Err(Error::NoResult)
     }
 
     #[erased]

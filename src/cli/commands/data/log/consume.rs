@@ -64,7 +64,7 @@ pub(crate) struct Args {
     /// Exit after this many records.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// Exit when the consumer group has no records left.
+    /// Exit when the consumer group has only dead letters left, and records that wait behind them.
     #[arg(long)]
     until_empty: bool,
     /// Maximum number of concurrent commands; with more than one, only --ordered-by-key of the
@@ -117,7 +117,7 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
         time_limit: args.time_limit,
         out,
         started: AtomicU64::new(0),
-        settled: watch::Sender::new(0),
+        settled: watch::Sender::default(),
         fatal,
     });
     // A prefetched record could be released and then overtaken, even with one job at a time.
@@ -158,16 +158,29 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
 }
 
 /// Waits until the consumer group has no records left.
-async fn empty(group: &Group, mut settled: watch::Receiver<u64>) {
+async fn empty(group: &Group, mut settled: watch::Receiver<SettledRecords>) {
     loop {
         let before = *settled.borrow();
-        let left = match remaining(group).await {
-            Ok(0) => return,
-            left => left.unwrap_or(u64::MAX),
-        };
-        let finished = settled.wait_for(|count| count - before >= left);
-        drop(tokio::time::timeout(POLL_INTERVAL, finished).await);
+        let (lag, blocked) = lag_and_blocked(group).await.unwrap_or((u64::MAX, 0));
+        if lag == blocked {
+            if blocked > 0 {
+                let next = "see `zmesh log groups dead`, and requeue or drop them";
+                tracing::warn!(records = blocked, next, "records wait behind dead letters");
+            }
+            return;
+        }
+        // A failure may block all other records.
+        let may_be_empty =
+            settled.wait_for(|now| now.done - before.done >= lag || now.failed > before.failed);
+        drop(tokio::time::timeout(POLL_INTERVAL, may_be_empty).await);
     }
+}
+
+/// The deliveries that this consumer has settled.
+#[derive(Clone, Copy, Debug, Default)]
+struct SettledRecords {
+    done: u64,
+    failed: u64,
 }
 
 /// Waits for the running commands, and kills them at the second signal.
@@ -196,12 +209,11 @@ async fn drain(
     }
 }
 
-/// The number of records that are not done, are no dead letters, and do not wait behind one.
-async fn remaining(group: &Group) -> Result<u64, GroupError> {
+/// The number of records that are neither done nor dead letters, and of those that wait behind one.
+async fn lag_and_blocked(group: &Group) -> Result<(u64, u64), GroupError> {
     let status = group.status().await?;
     let may_block = status.lag > 0 && status.dead > 0 && status.in_flight + status.delayed == 0;
-    let blocked = if may_block { group.policy_status().await?.blocked_records } else { 0 };
-    Ok(status.lag.abs_diff(blocked))
+    Ok((status.lag, if may_block { group.policy_status().await?.blocked_records } else { 0 }))
 }
 
 fn interrupted_early() -> Failure {
@@ -225,8 +237,7 @@ struct RecordHandler {
     out: Output,
     /// The number of jobs that have started.
     started: AtomicU64,
-    /// The number of those that have ended.
-    settled: watch::Sender<u64>,
+    settled: watch::Sender<SettledRecords>,
     /// Receives the first error that would affect every record.
     fatal: mpsc::Sender<Failure>,
 }
@@ -241,6 +252,7 @@ impl RecordHandler {
             Some((program, arguments)) => self.execute(program, arguments, &delivery).await,
             None => self.print(&delivery).map(|()| Ok(None)),
         };
+        let is_done = matches!(processed, Ok(Ok(_)));
         let settled = match processed {
             Ok(Ok(None)) => self.ack(delivery).await.map_err(Into::into),
             Ok(Ok(Some(result))) => {
@@ -255,7 +267,7 @@ impl RecordHandler {
         if let Err(error) = settled {
             tracing::warn!(offset, %error, "not settled: the record may be redelivered");
         }
-        self.settled.send_modify(|count| *count += 1);
+        self.settled.send_modify(|it| if is_done { it.done += 1 } else { it.failed += 1 });
         Ok(())
     }
 
