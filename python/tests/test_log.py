@@ -37,7 +37,7 @@ def test_iteration_over_ready_records_lets_other_tasks_run(cluster: Cluster) -> 
     """Otherwise, no timeout would fire while a source stays ahead of its reader."""
 
     async def main() -> None:
-        async with zmesh.aio.Node(connect=cluster.addresses) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name) as node:
             await node.log.append_batch("ready", ["a"] * 100)
             turns = asyncio.Event()
             async for record in node.log.tail("ready"):
