@@ -178,9 +178,7 @@ fn gossiped_addresses_expire_and_seeds_do_not() {
     let mut node = discovery();
     let seed = address("seed");
     assert_eq!(feed(&mut node, 0.0, Input::AddSeed { address: seed }), ["dial inproc://seed"]);
-    assert_eq!(feed(&mut node, 1.0, known(&[("a", "a")])), [""; 0]);
-    let log = run(&mut node, 1.2);
-    assert_eq!(log.iter().map(|(_, o)| o.as_str()).collect::<Vec<_>>(), ["dial inproc://a"]);
+    assert_eq!(feed(&mut node, 1.0, known(&[("a", "a")])), ["dial inproc://a"]);
     feed(&mut node, 30.0, known(&[("a", "a")]));
     assert_eq!(run(&mut node, 1_000.0), [(secs(90.0), "hang up inproc://a".to_owned())]);
     assert_eq!(node.dialed().collect::<Vec<_>>(), [&address("seed")]);
@@ -378,10 +376,10 @@ fn gossip_that_is_due_when_a_peer_joins_follows_the_join() {
 fn gossiped_addresses_are_dialed_as_handshakes_complete_and_dead_ones_do_not_block() {
     let mut node = discovery();
     let names = Vec::from_iter((0..100).map(|number| format!("n{number}")));
-    feed(&mut node, 0.0, known(&Vec::from_iter(names.iter().map(|name| (&**name, &**name)))));
-    let first = run(&mut node, 0.3);
+    let gossip = known(&Vec::from_iter(names.iter().map(|name| (&**name, &**name))));
+    let first = feed(&mut node, 0.0, gossip);
     assert_eq!(first.len(), HANDSHAKES_MAX);
-    let name = first[0].1.strip_prefix("dial inproc://").unwrap();
+    let name = first[0].strip_prefix("dial inproc://").unwrap();
     assert_eq!(join_up(&mut node, 0.3, name, name).len(), 1);
     run(&mut node, 2.0);
     assert_eq!(node.dialed().count(), names.len());

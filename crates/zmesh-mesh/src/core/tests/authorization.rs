@@ -80,7 +80,7 @@ fn revoked_peers_leave_immediately_and_stay_out() {
     world.connect(0, 1);
     world.settle();
     let up = world.route(0, 1);
-    let down = world.route(1, 0);
+    let down = world.inbound(1, 0);
     // The side that was dialed.
     allow(&mut world, 1, &[(1, "b", Role::Peer), (0, "a", Role::Revoked)]);
     assert!(world.peers(1).is_empty());
@@ -117,7 +117,7 @@ fn messages_of_another_key_on_a_peers_route_are_dropped() {
     let mut world = keyed(2, &PEERS);
     world.connect(0, 1);
     world.settle();
-    let route = world.route(1, 0);
+    let route = world.inbound(1, 0);
     let incarnations = [0, 1].map(|node: usize| world.nodes[node].core.identity().incarnation);
     let message = violations::request_frame(incarnations[0], incarnations[1], 1, None);
     let now = world.now;

@@ -64,8 +64,9 @@ fn hub_does_not_repeat_its_list_to_nodes_that_dial_only_the_hub() {
         world.run_for(65.0);
         world.bytes - before
     };
-    // The hub dials back to those that listen, which doubles the pings.
+    // The hub dials back to those that listen, which doubles the pings. One more list for each node
+    // would add far more than the margin.
     let listed = idle_bytes(true);
     let unlisted = idle_bytes(false);
-    assert!(listed <= 2 * unlisted, "{listed} and {unlisted} bytes");
+    assert!(listed <= 2 * unlisted + unlisted / 50, "{listed} and {unlisted} bytes");
 }

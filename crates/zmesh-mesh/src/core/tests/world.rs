@@ -398,6 +398,12 @@ impl World {
         route
     }
 
+    /// The route at `node` of the link that `peer` has dialed.
+    pub(super) fn inbound(&self, node: usize, peer: usize) -> Route {
+        let dialed = self.connections.iter().rfind(|it| (it.listener, it.dialer) == (node, peer));
+        Route::Downstream(dialed.expect("dialed").route)
+    }
+
     /// Takes the events of `node` since the last call, as text.
     pub(super) fn take_events(&mut self, node: usize) -> Vec<String> {
         std::mem::take(&mut self.nodes[node].events)
