@@ -1,7 +1,7 @@
 """Times the features through each interface, beside what a user would pick instead.
 
     pip install './python[bench]'
-    ZMESH=target/release/zmesh ZMESH_RIVALS=target/rivals/release/zmesh-rivals \\
+    ZMESH=target/dist/zmesh ZMESH_RIVALS=target/rivals/release/zmesh-rivals \\
         python python/benches/features.py
 
 It needs Python 3.11, and on the PATH etcd, etcdctl and nats-server 2.10 or later. Each input gets new
