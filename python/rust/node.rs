@@ -73,8 +73,10 @@ struct Settings {
 
 /// Waits until each configured address has been tried once.
 pub(crate) async fn first_links(node: &zmesh::Node) {
+    let mut events = node.events();
     while !node.is_stopped() && node.unlinked().iter().any(|it| it.is_untried()) {
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        // A link is an event, but a failed attempt is not.
+        drop(tokio::time::timeout(Duration::from_millis(5), events.next()).await);
     }
 }
 

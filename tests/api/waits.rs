@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use zmesh::document::Documents;
 use zmesh::host::Host;
 use zmesh::jobs::{self, Jobs};
 use zmesh::kv::{KeyRange, Kv};
 use zmesh::log::groups::{GroupOptions, JobError};
-use zmesh::log::{Log, Record, Start};
+use zmesh::log::{self, Log, ReadLimits, Record, Start};
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::Network;
 use zmesh::{Address, Builder, HandlerError, Node, NodeId};
+use zmesh_client::internals::*;
 use zmesh_server::internals::*;
 use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::waiting::DEADLINE;
@@ -161,6 +162,95 @@ async fn wait_for_a_result_ends_when_its_queue_is_deleted() {
         sleep(Duration::from_secs(1)).await;
         Log::new(&node).topic("halves").delete().await.unwrap();
     };
+    let began = Instant::now();
     let (result, ()) = tokio::join!(job.result::<u32>(Duration::from_secs(60)), delete);
     assert!(matches!(result, Err(jobs::Error::NoResult)), "{result:?}");
+    // A result may follow its acknowledgement by 2 s.
+    assert_eq!(began.elapsed(), Duration::from_secs(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn consumer_learns_of_the_deletion_of_its_topic() {
+    let mut mesh = Mesh::start().await;
+    let topic = Log::new(&mesh.client("client")).topic("orders");
+    let group = topic.group("packers");
+    group.create(Start::First, GroupOptions::default()).await.unwrap();
+    let mut consumer = group.consumer("one").join().await.unwrap();
+    assert!(timeout(Duration::from_secs(1), consumer.next()).await.is_err());
+    topic.delete().await.unwrap();
+    mesh.time("deletion", consumer.next()).await.unwrap_err();
+    assert_eq!(mesh.waits, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn consumer_group_is_empty_with_the_last_acknowledgement_of_any_consumer() {
+    let mesh = Mesh::start().await;
+    let [own, other] = ["own", "other"].map(|it| Log::new(&mesh.client(it)).topic("orders"));
+    own.append_batch(vec![Record::new("a"); 3]).await.unwrap();
+    own.group("packers").create(Start::First, GroupOptions::default()).await.unwrap();
+    let mut consumer = other.group("packers").consumer("other").join().await.unwrap();
+    let began = Instant::now();
+    let consume = async {
+        for _ in 0..3 {
+            sleep(Duration::from_millis(2_345)).await;
+            consumer.next().await.unwrap().ack().await.unwrap();
+        }
+    };
+    let group = own.group("packers");
+    assert_eq!(tokio::join!(group.until_empty(), consume).0, 0);
+    assert_eq!(began.elapsed(), Duration::from_millis(3 * 2_345));
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_of_a_transaction_is_found_when_it_has_been_relayed() {
+    let mut mesh = Mesh::start().await;
+    let client = mesh.client("client");
+    let halves = Jobs::queue(&client, "halves");
+    let kv = Kv::new(&client);
+    halves.enqueue(&2).await.unwrap();
+    for number in 0..5 {
+        let prepared = halves.enqueue(&number).prepare().await.unwrap();
+        kv.txn().then_enqueue(&prepared).await.unwrap();
+        mesh.time("status", prepared.jobs()[0].status()).await.unwrap();
+    }
+    assert_eq!(mesh.waits, []);
+}
+
+/// Here the network has a rate, so the clock measures the bytes that are transferred.
+#[tokio::test(start_paused = true)]
+async fn small_pages_transfer_a_large_batch_about_once() {
+    let mesh = Mesh::start().await;
+    let topic = Log::new(&mesh.client("client")).topic("orders");
+    let records = Vec::from_iter((0..3_050).map(|it| Record::new(format!("{it:1000}"))));
+    topic.append_batch(records.clone()).await.unwrap();
+    mesh.network.set_rate(10_000_000);
+    let mut times = Vec::new();
+    for limits in [ReadLimits::default(), ReadLimits { records: 100, ..ReadLimits::PAGE }] {
+        let began = Instant::now();
+        let mut found = Vec::new();
+        while found.len() < records.len() {
+            let page = topic.read(found.len() as u64, limits).await.unwrap();
+            found.extend(page.records.into_iter().map(|it| it.record));
+        }
+        assert!(found == records);
+        times.push(began.elapsed());
+    }
+    assert!(times[1] < 3 * times[0], "{times:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_page_of_a_batch_reflects_a_trim_and_a_new_topic() {
+    let mesh = Mesh::start().await;
+    let reader = Log::new(&mesh.client("reader"));
+    let limits = ReadLimits { records: 2, ..ReadLimits::PAGE };
+    let page = async |from| reader.topic("orders").read(from, limits).await;
+    let topic = Log::new(&mesh.client("writer")).topic("orders");
+    topic.append_batch(vec![Record::new("old"); 10]).await.unwrap();
+    page(0).await.unwrap();
+    topic.delete().await.unwrap();
+    topic.append_batch(vec![Record::new("new"); 10]).await.unwrap();
+    assert_eq!(page(2).await.unwrap().records[0].record, Record::new("new"));
+    topic.trim(6).await.unwrap();
+    let refusal = log::Refusal::OffsetTooOld { first: 6 };
+    assert_eq!(page(4).await, Err(log::Error::Refused(refusal)));
 }

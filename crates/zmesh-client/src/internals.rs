@@ -15,6 +15,7 @@ pub use crate::log::bookmark::BookmarkInternals as _;
 pub use crate::log::client::LogInternals as _;
 pub use crate::log::client::consumers::ages::TopicInternals as _;
 pub use crate::log::client::consumers::delivery::DeliveryInternals as _;
+pub use crate::log::client::consumers::group::GroupInternals as _;
 pub use crate::log::client::consumers::policy::{GroupInternals as _, TopicInternals as _};
 pub use crate::log::client::consumers::receipt::{DeliveryInternals as _, GroupInternals as _};
 pub use crate::log::client::consumers::worker::job::JobInternals as _;

@@ -117,6 +117,18 @@ pub struct LogMachine {
     cursors: usize,
     /// The number of consumer groups across all topics.
     consumer_groups: usize,
+    last_command: LastCommand,
+}
+
+/// The log index of the last command, or 0 after a snapshot. It tells a waiting query that a topic or
+/// a consumer is gone, and not still to come. No command depends on it, so it is no part of the state.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+struct LastCommand(u64);
+
+impl PartialEq for LastCommand {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 impl LogMachine {
@@ -487,6 +499,11 @@ impl LogMachine {
         Ok(page)
     }
 
+    /// Whether this replica is known to have applied the command that created a topic or a consumer.
+    fn has_created(&self, id: u64) -> bool {
+        id <= self.last_command.0
+    }
+
     /// Whether a read must wait for records.
     fn is_ahead(&self, read: &Read) -> bool {
         match self.topics.get(&read.topic) {
@@ -503,6 +520,7 @@ impl LogMachine {
 
 impl StateMachine for LogMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
+        self.last_command = LastCommand(index);
         self.apply_command(index, command, effects)
     }
 

@@ -153,6 +153,7 @@ impl KvMachine {
             }
 
             Q::ListBacklogs(it) => it.answer(|it| Ok(reader.backlogs(it.after))),
+            Q::AwaitRelay(it) => it.answer(|it| Ok(self.has_relayed(&it.topic, it.revision))),
             Q::CountDelayed(it) => it.answer(|_| Ok(reader.delayed())),
             Q::ListSchedules(it) => {
                 it.answer(|it| Ok(self.list_schedules(&it, reading.wall(), restriction)))
@@ -204,6 +205,9 @@ impl KvMachine {
             // The relay of a standby forgets what it has seen, and then waits for the promotion.
             let has_news = || self.has_backlog_after(query.after);
             return self.standby.as_ref().map_or_else(has_news, |_| query.after > 0);
+        }
+        if let StoreQuery::AwaitRelay(query) = query {
+            return self.has_relayed(&query.topic, query.revision);
         }
         if let StoreQuery::LastDeclaration(query) = query {
             return self.last_declaration() != query.seen;

@@ -1,5 +1,4 @@
-//! Records and options of the log, from the package's dataclasses and as the tuples that it builds
-//! them from.
+//! Converts the records and options of the log to and from the package's types.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

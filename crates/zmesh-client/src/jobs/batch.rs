@@ -9,6 +9,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use serde::Serialize;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 use zmesh_base::limit::OPERATIONS;
 use zmesh_base::{erased, internals};
 use zmesh_commands::kv::KeyRange;
@@ -22,9 +24,6 @@ use super::status::unstored;
 use super::{Error, JobHandle, JobState, JobStatus, Jobs};
 use crate::log::groups::Delivery;
 use crate::log::{self, request};
-
-/// The pause between two looks for the results that follow their acknowledgements.
-const RESULT_CHECKS: Duration = Duration::from_millis(50);
 
 /// The jobs that another job [follows](super::Enqueue::then).
 #[derive(Clone, Debug)]
@@ -130,7 +129,7 @@ impl Batch {
     pub async fn jobs(&self) -> Result<Vec<JobStatus>, Error> {
         self.jobs.await_relay().await?;
         let mut all = Vec::new();
-        let mut waited = Duration::ZERO;
+        let mut deadline = None;
         for page in self.pages() {
             // In this order, because a result is stored before the log learns of its acknowledgement.
             let not_done = BTreeMap::from_iter(self.not_done(&page).await?.jobs);
@@ -141,12 +140,16 @@ impl Batch {
             };
             // Unless a handler has acknowledged its job itself, and returns the result after that.
             while self.name.keep_ms > 0
-                && waited < RESULT_LAG
-                && page.clone().any(|number| is_missing(&done, number))
+                && let Some(number) = page.clone().find(|number| is_missing(&done, *number))
             {
-                tokio::time::sleep(RESULT_CHECKS).await;
-                waited += RESULT_CHECKS;
+                let deadline = *deadline.get_or_insert_with(|| Instant::now() + RESULT_LAG);
+                let job = self.jobs.handle(JobId::of_token(self.name.token(number)));
+                let waited = timeout_at(deadline, job.stored(&Notify::new())).await;
                 done = self.done(&page).await?;
+                match waited {
+                    Ok(stored) => drop(stored?),
+                    Err(_) => break,
+                }
             }
             for number in page.clone() {
                 let job = self.jobs.handle(JobId::of_token(self.name.token(number)));

@@ -3,9 +3,6 @@
 //! A job only moves from the store through the outbox to the log, and leaves its result before the
 //! log forgets it. So a search that ends with the log misses none.
 
-use std::time::Duration;
-
-use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
 use zmesh_commands::log::Refusal;
 use zmesh_commands::log::job_keys::held_key;
@@ -13,12 +10,8 @@ use zmesh_commands::log::jobs::{JobPlace, JobReport};
 use zmesh_commands::log::table::GetJob;
 
 use super::id::JobId;
-use super::{Error, Held, JobHandle, JobState, Jobs, cluster_time};
-use crate::kv;
+use super::{Error, Held, JobHandle, JobState, Jobs};
 use crate::log::{self, request};
-
-/// The pause between two looks at the outbox, which usually empties within milliseconds.
-const RELAY_CHECKS: ExponentialBackoff = ExponentialBackoff::from_millis(1, 200);
 
 /// Where a job is.
 #[expect(clippy::large_enum_variant, reason = "it is only returned, and taken apart immediately")]
@@ -70,29 +63,7 @@ impl JobHandle {
 
 impl Jobs {
     /// Waits until the jobs that are in the outbox now have reached the queue.
-    #[erased]
     pub(super) async fn await_relay(&self) -> Result<(), Error> {
-        let topic = self.topic.name();
-        let mut waited = Duration::ZERO;
-        let mut began = None;
-        for check in 0.. {
-            let backlogs = self.kv.outbox().await?;
-            let Some(backlog) = backlogs.iter().find(|it| it.topic == topic && it.records > 0)
-            else {
-                break;
-            };
-            if began.is_none() {
-                began = Some(cluster_time(&self.kv).await?);
-            } else if Some(backlog.oldest_ms) > began {
-                break;
-            }
-            if waited >= self.topic.log().timeout {
-                return Err(kv::Error::NotRelayed { topic: topic.to_owned() }.into());
-            }
-            let pause = RELAY_CHECKS.delay(check, 0.0);
-            tokio::time::sleep(pause).await;
-            waited += pause;
-        }
-        Ok(())
+        Ok(self.kv.await_relay(self.topic.name()).await?)
     }
 }

@@ -38,8 +38,7 @@ enum JobOutlook {
 }
 
 impl Jobs {
-    /// Waits for a limited time, and returns whether a job is over. A job whose queue is deleted
-    /// never is, so the caller has to look for it again.
+    /// Waits for a limited time, and returns whether a job is over, or its queue is deleted.
     #[erased]
     pub(super) async fn until_over(&self, query: AwaitJob, wait: Duration) -> Result<bool, Error> {
         let topic = &self.topic;
@@ -117,7 +116,7 @@ impl JobHandle {
     }
 
     /// Waits until the store has the result, and notifies `is_absent` if it has to.
-    async fn stored(&self, is_absent: &Notify) -> Result<Bytes, Error> {
+    pub(super) async fn stored(&self, is_absent: &Notify) -> Result<Bytes, Error> {
         let kv = &self.jobs.kv;
         let Some(key) = self.key() else {
             is_absent.notify_one();

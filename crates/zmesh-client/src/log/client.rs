@@ -33,6 +33,7 @@ pub(crate) mod schedule;
 mod subjects;
 mod tail;
 pub(crate) mod topic;
+mod unread;
 
 pub use appending::Appending;
 pub use cursor::Cursor;
@@ -92,6 +93,7 @@ pub struct Log {
     /// One client per Raft group, created on first use.
     clients: Arc<Mutex<Vec<Option<Client>>>>,
     lookups: Arc<relayed::RelayLookups>,
+    unread: Arc<unread::UnreadBatch>,
     /// The identity under which operations are checked, if not that of the node.
     pub(crate) behalf: Option<Identity>,
 }
@@ -110,6 +112,7 @@ impl Log {
             groups: Arc::default(),
             clients: Arc::default(),
             lookups: Arc::default(),
+            unread: Arc::default(),
             behalf: None,
         }
     }

@@ -1,7 +1,9 @@
 //! Shell: Sends a row of the [table](super::table), and decodes its response.
 
 use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
 use zmesh_base::NodeId;
+use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_protocol::codec::{Encoding, Row};
 use zmesh_protocol::replica::ack::Applied;
 
@@ -32,6 +34,18 @@ where
     R: Row<Table = LogQuery, Error = InvalidCommand>,
 {
     decode(client.query(row.request()?).await?, R::response)
+}
+
+/// Waits for a waiting query whose condition the leader has found unmet `failures` times after
+/// earlier waits. A replica that lags, or runs an earlier release, answers too early, so each failure
+/// makes the next wait last longer. The caller asks the leader again, which also reports any error.
+pub(crate) async fn wait_for<T>(query: impl Future<Output = T>, failures: u32) {
+    const WAITS: ExponentialBackoff = ExponentialBackoff::from_millis(1, 500);
+    let began = Instant::now();
+    query.await;
+    if let Some(earlier) = failures.checked_sub(1) {
+        sleep_until(began + WAITS.without_jitter(earlier)).await;
+    }
 }
 
 /// Decodes a replica's answer, usually with [`Row::response`].

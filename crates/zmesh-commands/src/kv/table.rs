@@ -277,6 +277,12 @@ zmesh_protocol::table! {
     [33, 1] JobControl => LastDeclaration { seen: u64 } -> u64 as Tagged<33, Tagged<1>>;
     /// Says what is wrong with a timing, if anything.
     [33, 2] JobControl => CheckTiming { timing: Timing } -> String as Tagged<33, Tagged<2, Rest>>;
+    /// Whether a topic's records up to a revision have left the outbox. As a waiting query, it waits
+    /// until they have.
+    #[wire(check = |it: &Self| check_name(&it.topic))]
+    [33, 3] JobPipelines => AwaitRelay {
+        #[wire(invalid = Malformed)] topic: Bytes as ValidName, revision: u64
+    } -> bool as Tagged<33, Tagged<3>>;
 
     /// Gets the rows of processed jobs at a revision, as they are stored, and whether some are left
     /// out. Those are the ones that have not changed for longest.

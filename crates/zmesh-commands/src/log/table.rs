@@ -302,7 +302,7 @@ zmesh_protocol::table! {
     [30] Permissions => ListPermitted { restricted: Bytes as Rest } -> Bytes as Rest;
     /// How much of the next topics after a name a standby has.
     [32] ClusterCopies => ListCopies { after: Bytes as Name } -> Bytes as Tagged<32, Rest>;
-    /// The state of a topic's subject index.
+    /// The state of a topic's subject index. As a waiting query, it waits for the end of a purge.
     [33, 0] Subjects => GetSubjects { topic: ValidName } -> SubjectStatus as AsSubjects;
     /// Searches records. It returns at least one if there is one, whatever the limits.
     [33, 1] Subjects => FindRecords {

@@ -35,6 +35,8 @@ use crate::service::Service;
 /// The timeout of a cut with all its attempts, and the timeout of each step of an attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a dump waits for a member that lags.
+const LAG_MAX: Duration = Duration::from_millis(600);
 /// The bounds on how long the leaders may pause. The allowed time doubles after each failed
 /// attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -131,6 +133,13 @@ impl Cutter {
             since.is_some_and(|it| it <= state.index)
         };
         !self.still_since().await.is_ok_and(|since| since.iter().zip(&cut.states).all(is_still))
+    }
+
+    /// Waits for a limited time until this member has applied a cut that it [expects](Self::expect).
+    pub(super) async fn reach(&self, id: u64) -> Result<(), HandlerError> {
+        let all = join_all(self.groups.iter().map(|(replica, _)| pinned_cuts(replica).reach(id)));
+        let lags = |_| HandlerError::new(ErrorCode::Busy, "the member lags behind the cut");
+        tokio::time::timeout(LAG_MAX, all).await.map(drop).map_err(lags)
     }
 
     /// Returns an earlier cut, if it is still pinned.

@@ -31,7 +31,8 @@ use crate::log::Log;
 /// The timeout for taking a cut, and the timeout for a request that involves no other member.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(20);
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many times a lagging member is asked whether it has reached the cut.
+/// How many times a lagging member of 0.4.0 is asked whether it has reached the cut. Later ones answer
+/// when they have.
 const ASKS_MAX: u32 = 10;
 const ASKS: ExponentialBackoff = ExponentialBackoff::from_millis(1, 200);
 /// The interval of the requests that keep a session from being idle.

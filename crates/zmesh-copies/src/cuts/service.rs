@@ -110,7 +110,10 @@ impl CopyService {
             }
             CopyRequest::Hold { cut, wants_digests } => {
                 let cut = match cut {
-                    Some(id) => cutter.find(id).ok_or_else(|| gone("cut"))?,
+                    Some(id) => {
+                        cutter.reach(id).await?;
+                        cutter.find(id).ok_or_else(|| gone("cut"))?
+                    }
                     None => cutter.take(Duration::ZERO).await?,
                 };
                 self.kept.lock().end();

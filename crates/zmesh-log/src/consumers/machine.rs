@@ -281,6 +281,15 @@ impl Groups {
         Ok(self.find(name)?.status(name, bounds))
     }
 
+    /// Whether a consumer group has unfinished records, other than those behind a dead letter.
+    pub(crate) fn has_work(&self, name: &str, bounds: Bounds) -> bool {
+        self.find(name).is_ok_and(|group| {
+            let status = group.status(name, bounds);
+            status.in_flight + status.delayed > 0
+                || status.lag > group.policy_status().blocked_records
+        })
+    }
+
     pub(crate) fn members(
         &self,
         name: &str,

@@ -72,6 +72,9 @@ impl LogMachine {
         match LogQuery::parse(bytes) {
             Ok(LogQuery::AwaitJob(it)) => !self.is_job_over(&it),
             Ok(LogQuery::FindRelayed(it)) => self.find_relayed(&it) == RelayedOffset::Pending,
+            Ok(LogQuery::GetSubjects(it)) => {
+                self.indexed(&it.topic, 0).is_ok_and(|(_, index)| index.is_purging())
+            }
             Ok(LogQuery::ListReady(it)) => it.known == self.ready_version(&it.topic),
             Ok(LogQuery::ListCatalog(it)) => it.known == Some(self.catalog.version),
             Ok(LogQuery::ListPermitted(_)) => Restriction::detach(bytes)

@@ -170,11 +170,20 @@ impl LogMachine {
     /// Whether a consumer group query must wait. A lagging replica may not have the topic, the
     /// consumer group or the consumer yet.
     pub(super) fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
-        let topic = self.topics.get(topic).filter(|_| self.delivers(topic));
+        let delivers = self.delivers(topic);
+        let topic = self.topics.get(topic);
         match ConsumerQuery::parse(query) {
-            Ok(ConsumerQuery::HasRecords(it)) => topic.is_none_or(|topic| {
-                topic.groups.is_ready(&it.group, it.member, topic.bounds()) != Ok(true)
-            }),
+            Ok(ConsumerQuery::HasRecords(_) | ConsumerQuery::GetJobPolicy(_)) if !delivers => true,
+            Ok(ConsumerQuery::HasRecords(it)) => {
+                match topic.map(|topic| topic.groups.is_ready(&it.group, it.member, topic.bounds()))
+                {
+                    Some(Ok(is_ready)) => !is_ready,
+                    Some(Err(_)) | None => !self.has_created(it.member),
+                }
+            }
+            Ok(ConsumerQuery::GetGroup(it)) => {
+                topic.is_some_and(|topic| topic.groups.has_work(&it.group, topic.bounds()))
+            }
             Ok(ConsumerQuery::GetJobPolicy(it)) => topic
                 .and_then(|topic| topic.groups.job_policy(&it.group, 1).ok())
                 .is_none_or(|(_, deaths)| deaths.is_empty()),

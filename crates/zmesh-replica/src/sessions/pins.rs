@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use zmesh_base::SmallMap;
 use zmesh_protocol::replica::copy::{CopiedKey, StandbyState};
 
@@ -34,7 +34,10 @@ pub struct PinnedState {
 
 /// The cuts of one replica. Clones share one table.
 #[derive(Clone, Default)]
-pub struct PinnedCuts(Arc<Mutex<CutTable>>);
+pub struct PinnedCuts {
+    table: Arc<Mutex<CutTable>>,
+    finished: Arc<Notify>,
+}
 
 #[derive(Default)]
 struct CutTable {
@@ -79,7 +82,7 @@ impl PinnedCuts {
     /// the replica's state changes during the pause.
     pub fn expect(&self, cut: u64) -> oneshot::Receiver<Arc<PinnedState>> {
         let (sender, receiver) = oneshot::channel();
-        let CutTable { expected, pinned } = &mut *self.0.lock();
+        let CutTable { expected, pinned } = &mut *self.table.lock();
         expected.retain(|_, (sender, _)| !sender.is_closed());
         pinned.retain(|_, pin| pin.strong_count() > 0);
         expected.insert(cut, (sender, false));
@@ -88,13 +91,24 @@ impl PinnedCuts {
 
     /// The state at a cut, while it is pinned.
     pub fn get(&self, cut: u64) -> Option<Arc<PinnedState>> {
-        self.0.lock().pinned.get(&cut)?.upgrade()
+        self.table.lock().pinned.get(&cut)?.upgrade()
+    }
+
+    /// Waits while the replica expects a cut, and has not yet applied it.
+    pub async fn reach(&self, cut: u64) {
+        loop {
+            let finished = self.finished.notified();
+            if self.table.lock().expected.get(&cut).is_none_or(|(sender, _)| sender.is_closed()) {
+                return;
+            }
+            finished.await;
+        }
     }
 
     /// Records a `Pause`, and returns whether it is the first for an expected cut. A repeated
     /// `Pause` does not count, because the state may have changed since the first.
     pub(super) fn begin(&self, cut: u64) -> bool {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         table
             .expected
             .get_mut(&cut)
@@ -104,16 +118,17 @@ impl PinnedCuts {
     /// Sends the pinned state to the cut's waiter, or closes the channel if there is no state.
     pub(super) fn finish(&self, cut: u64, state: Option<PinnedState>) {
         let state = state.map(Arc::new);
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         if let Some(((sender, _), state)) = table.expected.remove(&cut).zip(state) {
             table.pinned.insert(cut, Arc::downgrade(&state));
             drop(sender.send(state));
         }
+        self.finished.notify_waiters();
     }
 
     /// The lowest index of the Raft log that a pinned state still needs.
     pub(super) fn log_floor(&self) -> Option<u64> {
-        self.0.lock().pinned.values().filter_map(|pin| pin.upgrade()?.log_floor).min()
+        self.table.lock().pinned.values().filter_map(|pin| pin.upgrade()?.log_floor).min()
     }
 }
 

@@ -69,6 +69,12 @@ impl KvMachine {
         self.topics_after(revision).next().is_some()
     }
 
+    /// Whether this replica has reached a revision, and no record up to it waits for a topic.
+    pub(crate) fn has_relayed(&self, topic: &Bytes, revision: u64) -> bool {
+        let first = self.store.range(&entry_rows(&Lane::records(topic.clone()), 0)).next();
+        self.revision() >= revision && first.is_none_or(|row| row.revision > revision)
+    }
+
     /// The backlogs of the topics that got work after a revision, sorted by name.
     pub(crate) fn backlogs(&self, after: u64) -> Vec<Backlog> {
         let mut topics = Vec::from_iter(self.topics_after(after));

@@ -66,6 +66,14 @@ impl RightsCheck<'_, '_> {
                 self.restrict().topics = topics;
                 Ok(())
             }
+            Q::AwaitRelay(it) => {
+                let visible = restriction::topics(self.rights(), &[Append, Consume, Manage]);
+                if visible.contains(&it.topic) {
+                    Ok(())
+                } else {
+                    self.inspection.require(Consume, &it.topic)
+                }
+            }
             Q::ReadLane(it) => self.inspection.require(Consume, &it.lane.topic),
             Q::ListFeeds(_) => {
                 self.restrict_feeds();

@@ -12,15 +12,18 @@ use zmesh_commands::internals::*;
 pub use zmesh_commands::kv::command::outbox::Backlog;
 use zmesh_commands::kv::command::outbox::{GroupId, Lane, OutboxResponse};
 use zmesh_commands::kv::table::{
-    AddFeed, AddProcessed, CheckFeed, CountDelayed, DeleteFeed, DiscardDelayed, DiscardRecords,
-    ListBacklogs, ListFeeds, ListProcessed, ReadLane, RestoreDelayed, RestoreParcel,
+    AddFeed, AddProcessed, AwaitRelay, CheckFeed, CountDelayed, DeleteFeed, DiscardDelayed,
+    DiscardRecords, ListBacklogs, ListFeeds, ListProcessed, ReadLane, RestoreDelayed,
+    RestoreParcel,
 };
 use zmesh_commands::kv::{Feed, InvalidCommand};
 use zmesh_commands::log::relayed::{Run, revision_of};
 use zmesh_commands::log::{Record, Refusal, TopicOptions, WithHeaders, is_name};
 use zmesh_mesh::internals::*;
+use zmesh_protocol::codec::Row;
 use zmesh_protocol::headers::Headers;
 
+use super::requests::{Respondent, decode};
 use super::{Kv, Task};
 use crate::kv::error::Error;
 use crate::log::{self, Stored, Topic};
@@ -130,6 +133,19 @@ impl Kv {
     /// Dropping the future has no effect.
     pub async fn outbox(&self) -> Result<Vec<Backlog>, Error> {
         Ok(self.query(&ListBacklogs { after: 0 }).await?.backlogs)
+    }
+
+    /// Waits until the records that are in the outbox now have reached a topic.
+    #[erased]
+    pub(crate) async fn await_relay(&self, topic: &str) -> Result<(), Error> {
+        let found = self.query(&ListBacklogs { after: 0 }).await?;
+        if !found.backlogs.iter().any(|it| it.topic == topic && it.records > 0) {
+            return Ok(());
+        }
+        let query = AwaitRelay { topic: topic.to_owned().into(), revision: found.revision };
+        let (node, applied) = self.send(Respondent::Waiting(None), query.request()?).await?;
+        let has_relayed = decode::<AwaitRelay>(node, applied)?.found;
+        if has_relayed { Ok(()) } else { Err(Error::NotRelayed { topic: topic.to_owned() }) }
     }
 
     /// Lists the records that wait for a topic, oldest first.

@@ -8,7 +8,7 @@ pub(in crate::log) mod dead_letters;
 pub mod delivery;
 pub(in crate::log) mod error;
 mod fetching;
-pub(in crate::log) mod group;
+pub(crate) mod group;
 mod joined;
 pub(crate) mod policy;
 pub(crate) mod receipt;

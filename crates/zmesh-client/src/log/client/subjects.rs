@@ -17,7 +17,7 @@ use zmesh_commands::log::table::{
 };
 use zmesh_commands::log::{Append, Refusal, Start, WithHeaders};
 use zmesh_mesh::internals::*;
-use zmesh_protocol::codec::Wire;
+use zmesh_protocol::codec::{Row, Wire};
 use zmesh_protocol::headers::Headers;
 
 use super::consumers::error::GroupError;
@@ -27,7 +27,7 @@ use crate::log::normalized::Normalized;
 use crate::log::{Error, ReadLimits, request};
 use crate::replica::Client;
 
-/// How often a caller checks whether a purge or another's claim has ended.
+/// How often a caller tries again to claim subjects that another caller is defining.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often an adoption is tried while further records arrive.
 const ADOPTIONS_MAX: usize = 16;
@@ -145,8 +145,11 @@ impl Topic {
     pub async fn purge(&self, filter: SubjectFilter, range: PurgeRange) -> Result<u64, Error> {
         let purge = PurgeRecords { topic: self.valid_name()?, filter, range };
         let (removed, mut is_purging) = self.command(None, purge).await?;
+        let mut failures = 0_u32;
         while is_purging {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let query = GetSubjects { topic: self.valid_name()? }.request()?;
+            request::wait_for(self.client().await?.wait(query), failures).await;
+            failures = failures.saturating_add(1);
             // The purge has been accepted, so a failed query is not its failure.
             is_purging = self.subject_status().await.is_ok_and(|it| it.is_purging);
         }

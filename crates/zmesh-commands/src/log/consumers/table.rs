@@ -139,7 +139,8 @@ zmesh_protocol::table! {
     /// A page of consumer groups. `after` is empty for the first.
     [0] Initial => ListGroups { after: String as GroupText, max: u32 }
         -> Vec<GroupStatus> as Tagged<5>;
-    /// The status of a consumer group.
+    /// The status of a consumer group. As a waiting query, it waits until all records are finished,
+    /// or wait behind a dead letter.
     [1] Initial => GetGroup { group: String as GroupText } -> GroupStatus as Tagged<6>;
     /// A page of consumers, from an id on.
     [2] Initial => ListConsumers { group: String as GroupText, from: u64, max: u32 }

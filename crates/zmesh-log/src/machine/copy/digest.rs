@@ -55,6 +55,7 @@ impl LogMachine {
             standby: _,
             erasure: _,
             pager: _,
+            last_command: _,
             // Derived from the topics.
             catalog: _,
             timers: _,

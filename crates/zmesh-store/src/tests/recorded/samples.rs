@@ -174,7 +174,7 @@ pub(super) fn commands_of_level_8() -> Vec<Bytes> {
 
 pub(super) fn queries_of_level_8() -> Vec<Bytes> {
     let query = bytes(ListKeys { selection: Selection::of(KeyRange::all()) });
-    vec![bytes(WithWriters { query })]
+    vec![bytes(WithWriters { query }), bytes(AwaitRelay { topic: TOPIC, revision: 1 })]
 }
 
 fn large_edits() -> Vec<Bytes> {

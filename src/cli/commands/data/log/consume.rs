@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use zmesh::ErrorCode;
 use zmesh::config::Period;
 use zmesh::jobs::Jobs;
@@ -33,8 +33,8 @@ use crate::cli::process::interrupt;
 use crate::cli::process::signals::Signals;
 use crate::cli::{Connect, Context, period_above_zero};
 
-/// Interval between checks for the records that other consumers have finished.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the running commands may take after a signal, before a warning says what is awaited.
+const WARNING_DELAY: Duration = Duration::from_millis(500);
 /// How long the records of killed commands are offered back to a cluster that does not answer.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -117,7 +117,6 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
         time_limit: args.time_limit,
         out,
         started: AtomicU64::new(0),
-        settled: watch::Sender::default(),
         fatal,
     });
     // A prefetched record could be released and then overtaken, even with one job at a time.
@@ -151,36 +150,19 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
             handler.interrupted(args)
         }
         ended = worker.wait() => ended.map_err(failed),
-        () = empty(&group, handler.settled.subscribe()), if args.until_empty => Ok(()),
+        () = empty(&group), if args.until_empty => Ok(()),
     };
     drain(&worker, &mut signals, is_interrupted).await?;
     failures.try_recv().map_or(end, Err)
 }
 
 /// Waits until the consumer group has no records left.
-async fn empty(group: &Group, mut settled: watch::Receiver<SettledRecords>) {
-    loop {
-        let before = *settled.borrow();
-        let (lag, blocked) = lag_and_blocked(group).await.unwrap_or((u64::MAX, 0));
-        if lag == blocked {
-            if blocked > 0 {
-                let next = "see `zmesh log groups dead`, and requeue or drop them";
-                tracing::warn!(records = blocked, next, "records wait behind dead letters");
-            }
-            return;
-        }
-        // A failure may block all other records.
-        let may_be_empty =
-            settled.wait_for(|now| now.done - before.done >= lag || now.failed > before.failed);
-        drop(tokio::time::timeout(POLL_INTERVAL, may_be_empty).await);
+async fn empty(group: &Group) {
+    let blocked = group.until_empty().await;
+    if blocked > 0 {
+        let next = "see `zmesh log groups dead`, and requeue or drop them";
+        tracing::warn!(records = blocked, next, "records wait behind dead letters");
     }
-}
-
-/// The deliveries that this consumer has settled.
-#[derive(Clone, Copy, Debug, Default)]
-struct SettledRecords {
-    done: u64,
-    failed: u64,
 }
 
 /// Waits for the running commands, and kills them at the second signal.
@@ -201,19 +183,12 @@ async fn drain(
                     return Err(killed());
                 }
             }
-            () = tokio::time::sleep(POLL_INTERVAL), if is_interrupted && !has_warned => {
+            () = tokio::time::sleep(WARNING_DELAY), if is_interrupted && !has_warned => {
                 tracing::warn!("waiting for the running commands; a second signal kills them");
                 has_warned = true;
             }
         }
     }
-}
-
-/// The number of records that are neither done nor dead letters, and of those that wait behind one.
-async fn lag_and_blocked(group: &Group) -> Result<(u64, u64), GroupError> {
-    let status = group.status().await?;
-    let may_block = status.lag > 0 && status.dead > 0 && status.in_flight + status.delayed == 0;
-    Ok((status.lag, if may_block { group.policy_status().await?.blocked_records } else { 0 }))
 }
 
 fn interrupted_early() -> Failure {
@@ -237,7 +212,6 @@ struct RecordHandler {
     out: Output,
     /// The number of jobs that have started.
     started: AtomicU64,
-    settled: watch::Sender<SettledRecords>,
     /// Receives the first error that would affect every record.
     fatal: mpsc::Sender<Failure>,
 }
@@ -252,7 +226,6 @@ impl RecordHandler {
             Some((program, arguments)) => self.execute(program, arguments, &delivery).await,
             None => self.print(&delivery).map(|()| Ok(None)),
         };
-        let is_done = matches!(processed, Ok(Ok(_)));
         let settled = match processed {
             Ok(Ok(None)) => self.ack(delivery).await.map_err(Into::into),
             Ok(Ok(Some(result))) => {
@@ -267,7 +240,6 @@ impl RecordHandler {
         if let Err(error) = settled {
             tracing::warn!(offset, %error, "not settled: the record may be redelivered");
         }
-        self.settled.send_modify(|it| if is_done { it.done += 1 } else { it.failed += 1 });
         Ok(())
     }
 

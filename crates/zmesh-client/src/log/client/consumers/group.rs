@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::{NodeId, erased};
+use zmesh_base::{NodeId, erased, internals};
 use zmesh_commands::log::Start;
 use zmesh_commands::log::consumers::failure::FailedDelivery;
 use zmesh_commands::log::consumers::table::{
@@ -94,6 +94,7 @@ impl Topic {
     }
 }
 
+#[internals]
 impl Group {
     fn new(topic: Topic, name: String) -> Self {
         Self { topic, name, consumer: String::new() }
@@ -244,6 +245,29 @@ impl Group {
     pub(crate) async fn ready(&self, member: u64) -> Result<Option<u64>, GroupError> {
         let (index, is_ready) = self.wait(HasRecords { group: self.name.clone(), member }).await?;
         Ok(is_ready.then_some(index))
+    }
+
+    /// Waits until all records are finished or wait behind a dead letter, and returns the number of
+    /// those that wait. It outlasts errors.
+    #[internal]
+    #[erased]
+    pub(crate) async fn until_empty(&self) -> u64 {
+        let mut failures = 0_u32;
+        loop {
+            if let Ok(Some(blocked)) = self.only_blocked().await {
+                return blocked;
+            }
+            request::wait_for(self.wait(GetGroup { group: self.name.clone() }), failures).await;
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    /// The number of unfinished records, if all of them wait behind dead letters.
+    async fn only_blocked(&self) -> Result<Option<u64>, GroupError> {
+        let status = self.status().await?;
+        let may_block = status.lag > 0 && status.dead > 0 && status.in_flight + status.delayed == 0;
+        let blocked = if may_block { self.policy_status().await?.blocked_records } else { 0 };
+        Ok((status.lag == blocked).then_some(blocked))
     }
 
     /// Sends a waiting query, and returns the log index of its response too.
