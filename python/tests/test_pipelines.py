@@ -91,6 +91,14 @@ def test_chosen_id_is_unique_until_its_job_has_finished(node: zmesh.Node) -> Non
             queue.enqueue(id=id)
 
 
+def test_id_that_is_first_read_after_the_commit_is_refused(node: zmesh.Node) -> None:
+    early, late = txn.enqueue("named", 1), txn.enqueue("named", 2)
+    known = early.id
+    assert node.kv.transact([early, late]).results[0] == known == early.id
+    with pytest.raises(RuntimeError, match="results"):
+        _ = late.id
+
+
 def test_repeated_transaction_names_the_same_jobs(node: zmesh.Node) -> None:
     steps = [txn.enqueue("committed", 1), txn.add("commits"), txn.enqueue("committed", 2, after=3_600)]
     first, again = (node.kv.transact(steps, idempotency_key="commit").results for _ in "12")

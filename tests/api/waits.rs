@@ -216,26 +216,41 @@ async fn job_of_a_transaction_is_found_when_it_has_been_relayed() {
     assert_eq!(mesh.waits, []);
 }
 
+#[tokio::test(start_paused = true)]
+async fn check_for_a_result_does_not_wait_for_a_full_queue() {
+    let mut mesh = Mesh::start().await;
+    let client = mesh.client("client");
+    let halves = Jobs::queue(&client, "halves");
+    halves.enqueue(&2).await.unwrap();
+    let options = halves.topic().view().await.unwrap().options;
+    halves.topic().configure(log::TopicOptions { records: Some(1), ..options }).await.unwrap();
+    let prepared = halves.enqueue(&4).prepare().await.unwrap();
+    Kv::new(&client).txn().then_enqueue(&prepared).await.unwrap();
+    let checked = mesh.time("check", prepared.jobs()[0].result::<u32>(Duration::ZERO)).await;
+    assert!(matches!(checked, Err(jobs::Error::Timeout(_))), "{checked:?}");
+    assert_eq!(mesh.waits, []);
+}
+
 /// Here the network has a rate, so the clock measures the bytes that are transferred.
 #[tokio::test(start_paused = true)]
-async fn small_pages_transfer_a_large_batch_about_once() {
+async fn small_pages_do_not_transfer_their_large_batch_again() {
     let mesh = Mesh::start().await;
     let topic = Log::new(&mesh.client("client")).topic("orders");
     let records = Vec::from_iter((0..3_050).map(|it| Record::new(format!("{it:1000}"))));
     topic.append_batch(records.clone()).await.unwrap();
     mesh.network.set_rate(10_000_000);
-    let mut times = Vec::new();
-    for limits in [ReadLimits::default(), ReadLimits { records: 100, ..ReadLimits::PAGE }] {
-        let began = Instant::now();
-        let mut found = Vec::new();
-        while found.len() < records.len() {
-            let page = topic.read(found.len() as u64, limits).await.unwrap();
-            found.extend(page.records.into_iter().map(|it| it.record));
-        }
-        assert!(found == records);
-        times.push(began.elapsed());
+    let began = Instant::now();
+    topic.read(0, ReadLimits::default()).await.unwrap();
+    let whole = began.elapsed();
+    // Two readers take turns, and one of them goes backward.
+    let starts = (0..records.len()).step_by(100);
+    for from in starts.clone().zip(starts.rev()).flat_map(<[usize; 2]>::from) {
+        let page = topic.read(from as u64, ReadLimits { records: 100, ..ReadLimits::PAGE });
+        let found = page.await.unwrap().records.into_iter().map(|it| it.record);
+        assert!(found.eq(records[from..].iter().take(100).cloned()), "{from}");
     }
-    assert!(times[1] < 3 * times[0], "{times:?}");
+    // The last page is short, so each reader asks a replica for it.
+    assert!(began.elapsed() < 6 * whole, "{:?} and {whole:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -245,11 +260,12 @@ async fn next_page_of_a_batch_reflects_a_trim_and_a_new_topic() {
     let limits = ReadLimits { records: 2, ..ReadLimits::PAGE };
     let page = async |from| reader.topic("orders").read(from, limits).await;
     let topic = Log::new(&mesh.client("writer")).topic("orders");
-    topic.append_batch(vec![Record::new("old"); 10]).await.unwrap();
+    let [old, new] = ["old", "new"].map(|it| Record::new(it.repeat(10_000)));
+    topic.append_batch(vec![old; 10]).await.unwrap();
     page(0).await.unwrap();
     topic.delete().await.unwrap();
-    topic.append_batch(vec![Record::new("new"); 10]).await.unwrap();
-    assert_eq!(page(2).await.unwrap().records[0].record, Record::new("new"));
+    topic.append_batch(vec![new.clone(); 10]).await.unwrap();
+    assert!(page(2).await.unwrap().records[0].record == new);
     topic.trim(6).await.unwrap();
     let refusal = log::Refusal::OffsetTooOld { first: 6 };
     assert_eq!(page(4).await, Err(log::Error::Refused(refusal)));

@@ -121,7 +121,7 @@ pub struct LogMachine {
 }
 
 /// The log index of the last command, or 0 after a snapshot. It tells a waiting query that a topic or
-/// a consumer is gone, and not still to come. No command depends on it, so it is no part of the state.
+/// a consumer is gone, and not still to come. No response depends on it, so it is no part of the state.
 #[derive(Clone, Copy, Debug, Default, Eq)]
 struct LastCommand(u64);
 

@@ -430,9 +430,10 @@ def _listed(keys: Iterable[Text]) -> list[Text]:
 
 def _with_id(it: txn.Operation) -> txn.Operation:
     """Gives a job the id that its caller has already read."""
-    if isinstance(it, txn.Enqueueing) and isinstance(it.subject, NewJobs) and "id" in vars(it):
-        return replace(it, subject=replace(it.subject, once=(int(it.id, 16), 0)))
-    return it
+    if not isinstance(it, txn.Enqueueing) or not isinstance(it.subject, NewJobs):
+        return it
+    vars(it)["_was_used"] = True
+    return replace(it, subject=replace(it.subject, once=(int(it.id, 16), 0))) if "id" in vars(it) else it
 
 
 def _with_ids(branch: tuple[txn.Operation, ...], hashes: tuple[int, int]) -> tuple[txn.Operation, ...]:

@@ -92,7 +92,14 @@ class Enqueueing(Operation):
 
     @functools.cached_property
     def id(self) -> str:
-        """The id of its job, before the commit. Once it is read, only one transaction may use this."""
+        """The id of its job, before the commit. Once it is read, only one transaction may use this.
+
+        A first read after a transaction raises :class:`RuntimeError`: the outcome's ``results`` have the id.
+        """
+        if "_was_used" in vars(self):
+            raise RuntimeError(
+                "a transaction has already given this job an id: take it from the outcome's results"
+            )
         return f"{time.time_ns() // 1_000_000 << 84 | secrets.randbits(84):032x}"
 
 

@@ -95,6 +95,8 @@ async fn dead_letters_are_read_requeued_and_discarded() {
     for value in [b"a", b"b", b"c", b"d"] {
         request(&served, "POST", "/v1/topics/t/records?key=k", &[], value).await;
     }
+    let none = call(&served, "POST", &format!("{GROUP}/deliveries?member=a&limit=0")).await;
+    assert_eq!(none.status, 400);
     let fetched = call(&served, "POST", &format!("{GROUP}/deliveries?member=a&limit=4")).await;
     for record in fetched.json()["records"].as_array().unwrap() {
         let path = format!("{}?verdict=bury", record["delivery"].as_str().unwrap());

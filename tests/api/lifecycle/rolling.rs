@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::task::JoinHandle;
 use zmesh::log::{ReadLimits, Topic};
-use zmesh::publish::OnSlow;
+use zmesh::publish::{Loss, OnSlow};
 use zmesh_testkit::waiting::until;
 
 use super::*;
@@ -52,8 +52,12 @@ async fn worker(name: &str, member: &Node, front: &Node) -> (Node, [JoinHandle<(
     node.set_labels([("role".to_owned(), "worker".to_owned())].into()).unwrap();
     let mut jobs = node.subscribe("job").group("pool").await.unwrap();
     let subscriber = tokio::spawn(async move {
-        while let Some(message) = jobs.next().await.unwrap() {
-            messages.process(message.decode().unwrap()).await;
+        while let Some(next) = jobs.next().await.transpose() {
+            // On an overloaded machine, another worker may confirm the subscription only after it has
+            // published something else. The comparison at the end finds any real loss.
+            if !next.as_ref().is_err_and(Loss::is_possible_gap) {
+                messages.process(next.unwrap().decode().unwrap()).await;
+            }
         }
     });
     let group = log(&node).topic("jobs").group("pool");

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 use zmesh_base::limit::OPERATIONS;
-use zmesh_base::{erased, internals};
+use zmesh_base::{Clock, erased, internals};
 use zmesh_commands::kv::KeyRange;
 use zmesh_commands::log::job_keys::{BatchName, ended_key, refusal_key, result_key};
 use zmesh_commands::log::jobs::{BATCH_PAGE_JOBS, BatchJobs, JobPlace};
@@ -129,7 +129,7 @@ impl Batch {
     pub async fn jobs(&self) -> Result<Vec<JobStatus>, Error> {
         self.jobs.await_relay().await?;
         let mut all = Vec::new();
-        let mut deadline = None;
+        let mut clock = None;
         for page in self.pages() {
             // In this order, because a result is stored before the log learns of its acknowledgement.
             let not_done = BTreeMap::from_iter(self.not_done(&page).await?.jobs);
@@ -142,11 +142,12 @@ impl Batch {
             while self.name.keep_ms > 0
                 && let Some(number) = page.clone().find(|number| is_missing(&done, *number))
             {
-                let deadline = *deadline.get_or_insert_with(|| Instant::now() + RESULT_LAG);
+                let waited = clock.get_or_insert_with(Clock::start).now().since_start();
                 let job = self.jobs.handle(JobId::of_token(self.name.token(number)));
-                let waited = timeout_at(deadline, job.stored(&Notify::new())).await;
+                let stored =
+                    timeout(RESULT_LAG.saturating_sub(waited), job.stored(&Notify::new())).await;
                 done = self.done(&page).await?;
-                match waited {
+                match stored {
                     Ok(stored) => drop(stored?),
                     Err(_) => break,
                 }
@@ -261,7 +262,7 @@ impl OpenJob {
     /// The log has failed.
     pub async fn until_over(self, wait: Duration) -> Result<(), Error> {
         let over = self.jobs.until_over(self.query, wait);
-        tokio::time::timeout(wait, over).await.unwrap_or(Ok(false)).map(drop)
+        timeout(wait, over).await.unwrap_or(Ok(false)).map(drop)
     }
 }
 

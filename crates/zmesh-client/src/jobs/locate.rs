@@ -11,6 +11,7 @@ use zmesh_commands::log::table::GetJob;
 
 use super::id::JobId;
 use super::{Error, Held, JobHandle, JobState, Jobs};
+use crate::kv;
 use crate::log::{self, request};
 
 /// Where a job is.
@@ -22,9 +23,24 @@ pub(super) enum Location {
     Nowhere,
 }
 
+/// How long a search waits for the outbox, before it fails with [`kv::Error::NotRelayed`].
+#[derive(Clone, Copy)]
+pub(super) enum RelayWait {
+    None,
+    Timeout,
+}
+
 impl JobHandle {
-    #[erased]
     pub(super) async fn locate(&self, with_record: bool) -> Result<Location, Error> {
+        self.locate_within(with_record, RelayWait::Timeout).await
+    }
+
+    #[erased]
+    pub(super) async fn locate_within(
+        &self,
+        with_record: bool,
+        relay: RelayWait,
+    ) -> Result<Location, Error> {
         if let Some(report) = self.report(with_record).await? {
             return Ok(Location::Log(report));
         }
@@ -37,7 +53,14 @@ impl JobHandle {
         if let Some(entry) = self.jobs.kv.get(held_key(self.jobs.topic.name(), token)).await? {
             return Held::of(&self.jobs, entry).map(Location::Held);
         }
-        self.jobs.await_relay().await?;
+        let topic = self.jobs.topic.name();
+        match relay {
+            RelayWait::None if self.jobs.kv.backlog_revision(topic).await?.is_some() => {
+                return Err(kv::Error::NotRelayed { topic: topic.to_owned() }.into());
+            }
+            RelayWait::None => {}
+            RelayWait::Timeout => self.jobs.await_relay().await?,
+        }
         Ok(self.report(with_record).await?.map_or(Location::Nowhere, Location::Log))
     }
 

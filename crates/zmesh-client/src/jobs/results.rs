@@ -20,7 +20,7 @@ use zmesh_commands::log::table::AwaitJob;
 use zmesh_protocol::codec::Row;
 
 use super::handle::{RESULT_LAG, is_empty_result};
-use super::locate::Location;
+use super::locate::{Location, RelayWait};
 use super::{Error, JobHandle, JobState, Jobs, decode};
 use crate::kv;
 use crate::log::{self, request};
@@ -38,7 +38,8 @@ enum JobOutlook {
 }
 
 impl Jobs {
-    /// Waits for a limited time, and returns whether a job is over, or its queue is deleted.
+    /// Waits for a limited time, and returns whether a job is over. The deletion of its queue also ends
+    /// the wait, so the caller has to look for the job again.
     #[erased]
     pub(super) async fn until_over(&self, query: AwaitJob, wait: Duration) -> Result<bool, Error> {
         let topic = &self.topic;
@@ -103,7 +104,7 @@ impl JobHandle {
             }
             // A short wait would end before the cluster has answered.
             sleep(wait).await;
-            match self.check().await? {
+            match self.check(RelayWait::None).await? {
                 JobOutlook::Result(result) => Ok(result),
                 JobOutlook::Unfinished(_) => Err(Error::Timeout(wait)),
             }
@@ -149,7 +150,7 @@ impl JobHandle {
     async fn outcome(&self, wait: Duration) -> Result<Bytes, Error> {
         let mut repeats = 0_u32;
         loop {
-            let waited = match self.check().await {
+            let waited = match self.check(RelayWait::Timeout).await {
                 Ok(JobOutlook::Result(result)) => return Ok(result),
                 Ok(JobOutlook::Unfinished(Some(query))) => self.jobs.until_over(query, wait).await,
                 Ok(JobOutlook::Unfinished(None)) => Ok(true),
@@ -169,9 +170,9 @@ impl JobHandle {
     }
 
     #[erased]
-    async fn check(&self) -> Result<JobOutlook, Error> {
+    async fn check(&self, relay: RelayWait) -> Result<JobOutlook, Error> {
         // In this order, because a result is stored before the log learns of its acknowledgement.
-        let state = self.state().await;
+        let state = self.state(relay).await;
         let result = self.stored_now().await?;
         if let Some(result) = result.clone().filter(|it| !is_empty_result(it)) {
             return Ok(JobOutlook::Result(result));
@@ -195,9 +196,9 @@ impl JobHandle {
     }
 
     /// The state, and the query that waits for its end.
-    async fn state(&self) -> Result<(RecordState, Option<AwaitJob>), Error> {
+    async fn state(&self, relay: RelayWait) -> Result<(RecordState, Option<AwaitJob>), Error> {
         let topic = &self.jobs.topic;
-        let report = match self.locate(false).await {
+        let report = match self.locate_within(false, relay).await {
             Ok(Location::Log(report)) => report,
             Ok(Location::Held(_)) | Err(Error::Store(kv::Error::NotRelayed { .. })) => {
                 return Ok((RecordState::Unfinished, None));

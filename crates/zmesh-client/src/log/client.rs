@@ -93,7 +93,7 @@ pub struct Log {
     /// One client per Raft group, created on first use.
     clients: Arc<Mutex<Vec<Option<Client>>>>,
     lookups: Arc<relayed::RelayLookups>,
-    unread: Arc<unread::UnreadBatch>,
+    unread: Arc<unread::UnreadBatches>,
     /// The identity under which operations are checked, if not that of the node.
     pub(crate) behalf: Option<Identity>,
 }

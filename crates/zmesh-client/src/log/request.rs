@@ -1,7 +1,7 @@
 //! Shell: Sends a row of the [table](super::table), and decodes its response.
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 use zmesh_base::NodeId;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_protocol::codec::{Encoding, Row};
@@ -41,10 +41,9 @@ where
 /// makes the next wait last longer. The caller asks the leader again, which also reports any error.
 pub(crate) async fn wait_for<T>(query: impl Future<Output = T>, failures: u32) {
     const WAITS: ExponentialBackoff = ExponentialBackoff::from_millis(1, 500);
-    let began = Instant::now();
-    query.await;
-    if let Some(earlier) = failures.checked_sub(1) {
-        sleep_until(began + WAITS.without_jitter(earlier)).await;
+    match failures.checked_sub(1) {
+        Some(earlier) => drop(tokio::join!(query, sleep(WAITS.without_jitter(earlier)))),
+        None => drop(query.await),
     }
 }
 

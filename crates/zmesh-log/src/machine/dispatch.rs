@@ -70,7 +70,10 @@ impl LogMachine {
     /// Whether a waiting query has to keep waiting.
     pub(super) fn must_wait(&self, bytes: &Bytes) -> bool {
         match LogQuery::parse(bytes) {
-            Ok(LogQuery::AwaitJob(it)) => !self.is_job_over(&it),
+            Ok(LogQuery::AwaitJob(it)) => {
+                let is_deleted = !self.topics.contains_key(&*it.topic) && self.has_created(it.id);
+                !is_deleted && !self.is_job_over(&it)
+            }
             Ok(LogQuery::FindRelayed(it)) => self.find_relayed(&it) == RelayedOffset::Pending,
             Ok(LogQuery::GetSubjects(it)) => {
                 self.indexed(&it.topic, 0).is_ok_and(|(_, index)| index.is_purging())

@@ -234,7 +234,7 @@ impl LogMachine {
     /// A replica that lags may not have the topic or the job yet.
     pub(super) fn is_job_over(&self, query: &AwaitJob) -> bool {
         let Some(topic) = self.topics.get(&*query.topic).filter(|it| it.id >= query.id) else {
-            return self.has_created(query.id);
+            return false;
         };
         topic.id > query.id
             || state_of(topic, query.place, query.key_hash).is_some_and(JobState::is_over)

@@ -76,11 +76,7 @@ pub(super) struct PageLimits {
 
 impl PageLimits {
     pub(super) fn of(parameters: &Parameters) -> Result<Self, HttpProblem> {
-        let positive = |name| match parameters.parsed::<usize>(name)? {
-            Some(0) => Err(HttpProblem::invalid(format!("{name:?} must not be 0"))),
-            limit => Ok(limit),
-        };
-        Ok(Self { items: positive("limit")?, bytes: positive("bytes")? })
+        Ok(Self { items: parameters.positive("limit")?, bytes: parameters.positive("bytes")? })
     }
 
     /// Whether a page that has this many bytes may grow.

@@ -227,6 +227,19 @@ impl Parameters {
         text.trim().parse().map(Some).map_err(wrong)
     }
 
+    /// Parses a number that must not be 0.
+    pub(super) fn positive<T>(&self, name: &str) -> Result<Option<T>, HttpProblem>
+    where
+        T: FromStr + From<u8> + PartialEq,
+    {
+        match self.parsed(name)? {
+            Some(number) if number == T::from(0) => {
+                Err(HttpProblem::invalid(format!("{name:?} must not be 0")))
+            }
+            number => Ok(number),
+        }
+    }
+
     /// Parses a boolean parameter. A parameter without a value is `true`.
     pub(super) fn flag(&self, name: &str) -> Result<bool, HttpProblem> {
         match self.get(name)? {

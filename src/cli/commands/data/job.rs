@@ -261,7 +261,14 @@ async fn show(args: &ShowArgs, context: &Context) -> Result<(), Failure> {
         }
         JobDetails::of(&job).await
     });
-    let details = status.await?;
+    let details = status.await.map_err(|failure| {
+        if !failure.is(ErrorCode::NotRelayed) {
+            return failure;
+        }
+        let message = "the job may be among those that wait in the outbox for this queue";
+        Failure::coded(Exit::Unreachable, ErrorCode::NotRelayed, message)
+            .next("see why they wait: zmesh kv outbox")
+    })?;
     print::job(&details, context.out)?;
     let status = details.status;
     let message = format!("the job is {}", status.state);

@@ -135,14 +135,18 @@ impl Kv {
         Ok(self.query(&ListBacklogs { after: 0 }).await?.backlogs)
     }
 
+    /// The current revision, if records wait for a topic.
+    pub(crate) async fn backlog_revision(&self, topic: &str) -> Result<Option<u64>, Error> {
+        let found = self.query(&ListBacklogs { after: 0 }).await?;
+        let has_records = found.backlogs.iter().any(|it| it.topic == topic && it.records > 0);
+        Ok(has_records.then_some(found.revision))
+    }
+
     /// Waits until the records that are in the outbox now have reached a topic.
     #[erased]
     pub(crate) async fn await_relay(&self, topic: &str) -> Result<(), Error> {
-        let found = self.query(&ListBacklogs { after: 0 }).await?;
-        if !found.backlogs.iter().any(|it| it.topic == topic && it.records > 0) {
-            return Ok(());
-        }
-        let query = AwaitRelay { topic: topic.to_owned().into(), revision: found.revision };
+        let Some(revision) = self.backlog_revision(topic).await? else { return Ok(()) };
+        let query = AwaitRelay { topic: topic.to_owned().into(), revision };
         let (node, applied) = self.send(Respondent::Waiting(None), query.request()?).await?;
         let has_relayed = decode::<AwaitRelay>(node, applied)?.found;
         if has_relayed { Ok(()) } else { Err(Error::NotRelayed { topic: topic.to_owned() }) }

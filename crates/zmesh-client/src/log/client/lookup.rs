@@ -150,17 +150,23 @@ impl Topic {
     ) -> Result<(TopicOrigin, Records, Vec<Headers>), Error> {
         let (origin, page) = match self.unread_page(of, from, count).await? {
             Some(found) => found,
-            None => self.page_of(of, from, limits).await?,
+            None => {
+                let (origin, page) = self.page_of(of, from, limits).await?;
+                self.log.unread.keep(
+                    self.name_bytes(),
+                    origin,
+                    &page,
+                    from..from.saturating_add(count as u64),
+                );
+                (origin, page)
+            }
         };
         let Page { first, next: end, gaps, .. } = page;
-        let (records, headers): (Vec<_>, _) = stored(&page, from, count)?.into_iter().unzip();
-        if let Some(last) = records.last() {
-            self.log.unread.keep(self.name_bytes(), origin, &page, last.offset + 1);
-        }
+        let (records, headers) = stored(&page, from, count)?.into_iter().unzip();
         Ok((origin, Records { first, end, gaps, records }, headers))
     }
 
-    /// Makes a page from the rest of the previous one. A read beyond the end of the topic has no records,
+    /// Makes a page from a batch that an earlier read has received. A read beyond the end of the topic has no records,
     /// and shows whether the caller may still read them, and whether they still exist.
     async fn unread_page(
         &self,
@@ -168,9 +174,13 @@ impl Topic {
         from: u64,
         count: usize,
     ) -> Result<Option<(TopicOrigin, Page)>, Error> {
-        let Some(rest) = self.log.unread.take(self.name(), from, count) else { return Ok(None) };
+        let Some(batch) = self.log.unread.find(self.name(), from, count) else { return Ok(None) };
         let (origin, empty) = self.page_of(of, u64::MAX, ReadLimits::PAGE).await?;
-        Ok(rest.fill(origin, empty).map(|page| (origin, page)))
+        let page = batch.fill(origin, empty, from, count);
+        if page.is_none() {
+            self.log.unread.forget(self.name());
+        }
+        Ok(page.map(|page| (origin, page)))
     }
 
     /// Reads a page that reflects the command at log index `index`, which `replica` has answered.

@@ -129,7 +129,7 @@ pub(super) async fn fetch(
     let parameters = request.query()?;
     let member =
         checked("the parameter \"member\"", parameters.get("member")?.unwrap_or_default())?;
-    let limit = parameters.parsed("limit")?.unwrap_or(1).clamp(1, HTTP_FETCH_RECORDS);
+    let limit = parameters.positive("limit")?.unwrap_or(1).min(HTTP_FETCH_RECORDS);
     let fetched =
         group.fetch_as(member, limit, parameters.wait("wait")?.unwrap_or_default()).await?;
     let record = |writer: &mut Writer<'_>, fetched: &Fetched| {
