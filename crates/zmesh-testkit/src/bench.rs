@@ -1,7 +1,5 @@
 //! Setup code shared by the benches.
 
-use std::time::Duration;
-
 use tokio::runtime::{Builder, Runtime};
 
 pub mod rounds;
@@ -20,11 +18,6 @@ pub fn flag_value(flag: &str) -> Option<String> {
 /// Whether `--test` selects a short run that only checks that the bench works.
 pub fn is_test() -> bool {
     has_flag("--test")
-}
-
-/// The number of rounds, and how long each operation is measured in a round.
-pub fn rounds_and_period() -> (usize, Duration) {
-    if is_test() { (1, Duration::from_millis(100)) } else { (5, Duration::from_secs(1)) }
 }
 
 /// A single-threaded runtime with I/O and timers.
