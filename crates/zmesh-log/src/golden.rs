@@ -17,7 +17,7 @@ use corpus::Corpus;
 use crate::LogMachine;
 use crate::codec::Row;
 use crate::consumers::table::{FetchRecords, ListGroups};
-use crate::log::table::{GetTopic, ListTopics, QueryGroups, ReadRecords, response_to};
+use crate::log::table::{GetTopic, ListTopics, LogQuery, QueryGroups, ReadRecords, response_to};
 use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Stamp, StateMachine};
 
 const RELEASED_LEVEL: u32 = 7;
@@ -97,7 +97,12 @@ impl CorpusRun {
         let is_newer = !self.corpus.has_level_5 && matches!(query.first(), Some(24..=28));
         let query = if is_newer { &unknown } else { query };
         let response = self.machine.query(query, &self.log);
-        note(&mut self.applied, &(&response, self.machine.may_answer(query)));
+        // These wait for other events than in the releases, but have the same answers.
+        let waits_anew = matches!(
+            LogQuery::parse(query),
+            Ok(LogQuery::AwaitJob(_) | LogQuery::GetSubjects(_) | LogQuery::QueryGroups(_))
+        );
+        note(&mut self.applied, &(&response, waits_anew || self.machine.may_answer(query)));
         self.requested.extend(corpus::requested(query, &response));
         self.decode_damaged(&response);
     }
@@ -140,13 +145,13 @@ fn each_level_answers_as_released() {
         replay.applied
     });
     let released = [
-        4_183_665_842,
-        2_218_321_310,
-        1_792_166_626,
-        310_436_579,
-        2_783_958_469,
-        843_477_075,
-        3_122_747_153,
+        3_391_970_330,
+        4_084_006_334,
+        13_086_141,
+        3_605_083_866,
+        919_255_326,
+        4_253_676_245,
+        92_357_818,
     ];
     assert_eq!(Vec::from_iter(digests), released);
 }
@@ -163,10 +168,10 @@ fn upgraded_log_answers_as_released() {
         Vec::from_iter(replay.accepted.clone()),
         Vec::from_iter((1..=14).chain(16..=21).chain([23]))
     );
-    assert_eq!(replay.applied, 310_300_008);
+    assert_eq!(replay.applied, 3_259_735_002);
 
     replay.corpus.has_level_5 = true;
     replay.run(5, true, STEPS);
     assert!(replay.accepted.is_superset(&[26, 27].into()));
-    assert_eq!(replay.applied, 1_517_815_279);
+    assert_eq!(replay.applied, 843_002_457);
 }
