@@ -21,6 +21,8 @@ from redis.retry import Retry
 
 MEBIBYTES = 512
 STEP = 1_000
+# The default allows a script 10 s of CPU time, which the build of the tests needs for a large backlog.
+SLOW_BUILD_WORK = 300
 
 # For each type: how to add an element, how to read all, and further commands that handle many.
 TYPES: dict[str, tuple[str, Callable[[int], list[object]], str, list[str]]] = {
@@ -169,6 +171,7 @@ def test_script_moves_a_backlog_within_memory(tmp_path: Path) -> None:
     end"""
     with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
         client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120, retry=Retry(NoBackoff(), 0))
+        client.config_set("work-limit", SLOW_BUILD_WORK)
         for start in range(0, 100_000, STEP):
             pipeline = client.pipeline(transaction=False)
             for it in range(start, start + STEP):
@@ -190,6 +193,7 @@ def test_script_reuses_the_memory_of_earlier_ones(tmp_path: Path) -> None:
     ids = [hashlib.sha256(b"%d" % it).hexdigest()[:36] for it in range(125_000)]
     with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
         client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120, retry=Retry(NoBackoff(), 0))
+        client.config_set("work-limit", SLOW_BUILD_WORK)
 
         def fill_and_move() -> None:
             for start in range(0, len(ids), STEP):
